@@ -26,6 +26,9 @@ pub struct Fuzz {
     /// in the target directory.
     #[arg(long, value_name = "DIR")]
     corpus: Option<PathBuf>,
+    /// Only run the seeds of all targets, as ordinary tests.
+    #[arg(long, exclusive = true)]
+    seeds: bool,
     /// Targets: frames, sql, login, dynamodb, wal. Default: all.
     targets: Vec<String>,
 }
@@ -33,6 +36,9 @@ pub struct Fuzz {
 /// Builds and runs the targets. An input that fails ends the run, and is saved in the corpus below
 /// `found`.
 pub fn fuzz(options: &Fuzz) -> Result<()> {
+    if options.seeds {
+        return seeds();
+    }
     for name in &options.targets {
         ensure!(
             TARGETS.contains(&name.as_str()),

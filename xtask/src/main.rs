@@ -22,6 +22,7 @@ mod release;
 mod run;
 mod scripts;
 mod setup;
+mod supervise;
 mod test;
 mod upgrade;
 
@@ -49,6 +50,14 @@ enum Command {
     Package(package::Package),
     /// Run the tests. Installs PostgreSQL if it is missing.
     Test(test::Test),
+    /// Run all tests on PostgreSQL 18, and those of failover and the gateway on 15 to 17 too.
+    ///
+    /// Takes hours. Each run continues with the tests that have not passed, and writes the results
+    /// to docs/concepts/proof.md.
+    ReleaseCheck(test::release_check::ReleaseCheck),
+    /// Run a command until standard input closes, and leave none of its processes behind.
+    #[command(hide = true)]
+    Supervise { words: Vec<String> },
     /// Test database drivers through the gateways of a cluster, also with psycopg's own tests.
     Drivers(drivers::Drivers),
     /// Run PostgreSQL's regression tests through a gateway, or under an upgrade, a copy, a region or
@@ -84,7 +93,7 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
-    /// Check formatting, lints and the project's own rules. Changes nothing.
+    /// Check formatting, lints, licences and the project's own rules. Changes nothing.
     Check,
     /// Run a benchmark with real processes: failover, suspicion, gateway, reads, stack, backup,
     /// regions, shards, tables, demo, idle, cpu-load.
@@ -101,6 +110,8 @@ fn main() -> Result<()> {
         Command::Release(options) => release::release(&options),
         Command::Package(options) => package::package(&options),
         Command::Test(options) => test::test(&options),
+        Command::ReleaseCheck(options) => test::release_check::release_check(&options),
+        Command::Supervise { words } => supervise::supervise(&words),
         Command::Drivers(options) => drivers::drivers(&options),
         Command::Regress(options) => regress::regress(&options),
         Command::Fuzz(options) => fuzz::fuzz(&options),

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use clap::Args;
 
 use crate::setup::{build, install, on_path, postgresql, root, run, target};
@@ -13,8 +13,9 @@ pub struct Page {
     /// Test with a real cluster of three nodes on this machine, during failures and actions.
     #[arg(long)]
     live: bool,
-    /// With --live: test this program instead of building one.
-    #[arg(long, value_name = "FILE", requires = "live")]
+    /// Use this program instead of building one: Quorate with --live, and otherwise the unit tests
+    /// of the crate `server`.
+    #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     /// Only print durations, without limits. For a busy machine.
     #[arg(long)]
@@ -27,21 +28,21 @@ pub struct Page {
     pictures: bool,
 }
 
-/// Installs missing programs, and runs the test script.
-pub fn page(options: &Page) -> Result<()> {
+/// Installs Chromium and Node.js if they are missing.
+pub fn install_browser() -> Result<()> {
     let missing: Vec<&str> = [("node", "nodejs"), ("chromium", "chromium")]
         .into_iter()
         .filter(|(program, _)| !on_path(program))
         .map(|(_, package)| package)
         .collect();
-    if !missing.is_empty() {
-        if !on_path("apt-get") {
-            bail!("the test needs {}: install it", missing.join(" and "));
-        }
-        install(&missing)?;
-    }
+    if missing.is_empty() { Ok(()) } else { install(&missing) }
+}
+
+/// Installs missing programs, and runs the test script.
+pub fn page(options: &Page) -> Result<()> {
+    install_browser()?;
     // These build first, so that no build disturbs the measurements.
-    let mut words = if options.live { live(options)? } else { simulated()? };
+    let mut words = if options.live { live(options)? } else { simulated(options)? };
     words.extend(options.lenient.then(|| "--lenient".to_owned()));
     if let Some(dir) = &options.shots {
         words.extend(["--shots".to_owned(), dir.clone()]);
@@ -59,9 +60,13 @@ fn script(name: &str) -> Result<Vec<String>> {
     Ok(vec!["node".to_owned(), script.display().to_string()])
 }
 
-fn simulated() -> Result<Vec<String>> {
-    run(&["cargo", "test", "-q", "-p", "quorate-server", "--lib", "--no-run"], &[])?;
-    script("browse.mjs")
+fn simulated(options: &Page) -> Result<Vec<String>> {
+    let mut words = script("browse.mjs")?;
+    match &options.program {
+        Some(program) => words.extend(["--program".to_owned(), program.display().to_string()]),
+        None => run(&["cargo", "test", "-q", "-p", "quorate-server", "--lib", "--no-run"], &[])?,
+    }
+    Ok(words)
 }
 
 fn live(options: &Page) -> Result<Vec<String>> {

@@ -10,7 +10,8 @@ use clap::Args;
 
 use crate::demo::Demo;
 use crate::setup::{
-    NEWER, build, install, older_version, on_path, other_version, postgresql, run, target,
+    NEWER, build, command, install, install_missing, newest_debian_major, older_version, on_path,
+    other_version, postgresql, printed, require, root, run, target,
 };
 
 /// Options of `cargo xtask regress`.
@@ -43,6 +44,11 @@ const BY_DESIGN: [(&str, &str); 8] = [
     ("sysviews", "a connection has prepared statements of the gateway"),
     ("temp", "the demo's servers allow no prepared transactions"),
 ];
+
+/// The version whose tests [`BY_DESIGN`] describes, and whose summary [`judge`] reads.
+const MAJOR: u32 = 15;
+/// The exit code of `regress_source.sh` if apt does not have the source.
+const NO_SOURCE: i32 = 3;
 
 /// Concurrent sessions. Each may need a connection of the pool for itself.
 const SESSIONS: &str = "--max-connections=8";
@@ -113,6 +119,29 @@ fn under(feature: &str, source: &Path, program: &Path) -> Result<()> {
     let tests = ["cargo", "test", "-p", "quorate-e2e", "--test", "it", "--"];
     let chosen = ["--include-ignored", "--nocapture", &format!("regress::{feature}::")];
     run(&[&tests[..], &chosen].concat(), &variables)
+}
+
+/// Downloads the source of the installed PostgreSQL, and builds its tests.
+pub fn installed_source() -> Result<PathBuf> {
+    let remedy = format!("use a host whose newest PostgreSQL is Debian's {MAJOR}");
+    require(newest_debian_major() == Some(MAJOR) && on_path("apt-get"), &remedy)?;
+    let package = format!("postgresql-{MAJOR}");
+    let query = ["dpkg-query", "--show", "--showformat=${source:Version}", &package];
+    let version = printed(&query)?;
+    // Not in `target`, which PostgreSQL's user may not be able to read.
+    let minor = version.split('-').next().unwrap_or_default();
+    let source = std::env::temp_dir().join(format!("quorate-source{minor}"));
+    if !source.exists() {
+        install_missing("bzip2")?;
+        let script = root()?.join("xtask/src/regress_source.sh").display().to_string();
+        let words = ["sh", &script, &format!("{package}={version}"), &source.display().to_string()];
+        let status = command(&words, &[]).status()?;
+        let remedy = format!("upgrade {package}, because apt lacks the source of {version}");
+        require(status.code() != Some(NO_SOURCE), &remedy)?;
+        ensure!(status.success(), "cannot download the source of {package}: {status}");
+    }
+    make(&source)?;
+    Ok(source)
 }
 
 /// Builds pg_regress, and the C functions that the tests call.

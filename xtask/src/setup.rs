@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail};
 
 /// The oldest version of PostgreSQL that Quorate supports.
-const OLDEST: u32 = 15;
+pub const OLDEST: u32 = 15;
 /// PostgreSQL version for tests that need a newer one than the installed version.
 pub const NEWER: u32 = 18;
 
@@ -179,6 +179,13 @@ pub fn quiet(words: &[&str]) -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
+/// Runs a query, and returns its output, whatever its exit code.
+pub fn printed(words: &[&str]) -> Result<String> {
+    let output =
+        command(words, &[]).output().with_context(|| format!("cannot run {}", words[0]))?;
+    Ok(String::from_utf8(output.stdout)?)
+}
+
 /// The project's directory.
 pub fn root() -> Result<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("no parent")?;
@@ -233,7 +240,11 @@ pub fn version_that_fits(major: u32, newer: u32) -> Result<String> {
 
 /// The programs that tests use without `--postgres`.
 pub fn newest_debian_version() -> Option<String> {
-    (OLDEST..=NEWER).rev().find_map(debian_version)
+    newest_debian_major().and_then(debian_version)
+}
+
+pub fn newest_debian_major() -> Option<u32> {
+    (OLDEST..=NEWER).rev().find(|major| debian_version(*major).is_some())
 }
 
 fn debian_version(major: u32) -> Option<String> {
@@ -282,16 +293,52 @@ pub fn object_stores() -> Result<Vec<(&'static str, String)>> {
 
 /// Installs SeaweedFS from conda-forge, and returns the path of its program.
 pub fn seaweedfs() -> Result<String> {
-    let dir = target()?.join("stores/seaweedfs").display().to_string();
-    let program = format!("{dir}/bin/weed");
-    if !Path::new(&program).exists() {
-        require(on_path("micromamba"), "install micromamba, which downloads SeaweedFS")?;
-        run(
-            &["micromamba", "create", "-q", "-y", "-p", &dir, "-c", "conda-forge", "seaweedfs"],
-            &[],
-        )?;
+    Ok(format!("{}/weed", conda_programs("seaweedfs", "weed")?))
+}
+
+/// Installs a version of an extension that fits Debian's installed PostgreSQL. The newest one could
+/// upgrade the server in the middle of a run.
+pub fn extension(major: u32, name: &str) -> Result<()> {
+    let package = format!("postgresql-{major}-{name}");
+    require(on_path("apt-get"), &format!("install {package}"))?;
+    as_root(&["apt-get", "update", "-q"])?;
+    let server = format!("postgresql-{major}");
+    let server = printed(&["dpkg-query", "--show", "--showformat=${Package}=${Version}", &server])?;
+    let offers = printed(&["apt-cache", "madison", &package])?;
+    for version in offers.lines().filter_map(|line| line.split('|').nth(1)) {
+        let offer = format!("{package}={}", version.trim());
+        if quiet(&["apt-get", "install", "--simulate", &offer, &server]) {
+            return install(&[&offer, &server]);
+        }
     }
-    Ok(program)
+    bail!(Unavailable(format!("install {package}: apt has none that fits {server}")))
+}
+
+/// Unpacks Debian's promtool below `target/`, and returns its directory.
+pub fn promtool() -> Result<String> {
+    let dir = std::path::absolute(target()?)?.join("promtool").display().to_string();
+    if !Path::new(&dir).join("promtool").exists() {
+        require(on_path("apt-get"), "install promtool")?;
+        as_root(&["apt-get", "update", "-q"])?;
+        // Newer distributions have a package for it alone.
+        let package =
+            if quiet(&["apt-cache", "show", "promtool"]) { "promtool" } else { "prometheus" };
+        let script = r#"rm -rf "$1"; mkdir -p "$1"; cd "$1"; apt-get download -q "$2"
+            dpkg-deb --extract ./*.deb tree; mv tree/usr/bin/promtool .; rm -r tree ./*.deb"#;
+        run(&["sh", "-ec", script, "sh", &dir, package], &[])?;
+    }
+    Ok(dir)
+}
+
+/// Installs a package of conda-forge below `target/`, unless this program of it is there. Returns
+/// the directory of its programs.
+pub fn conda_programs(package: &str, program: &str) -> Result<String> {
+    let dir = std::path::absolute(target()?)?.join("conda").join(program).display().to_string();
+    if !Path::new(&dir).join("bin").join(program).exists() {
+        require(on_path("micromamba"), &format!("install micromamba, which downloads {package}"))?;
+        run(&["micromamba", "create", "-q", "-y", "-p", &dir, "-c", "conda-forge", package], &[])?;
+    }
+    Ok(format!("{dir}/bin"))
 }
 
 /// Installs clients and other servers for DynamoDB's protocol below `target/`. Returns their

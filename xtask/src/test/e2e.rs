@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::suites::Test;
 
 /// The tests of this module share one cluster, so one process runs them, two at a time.
-const SHARING: &str = "gateway";
+pub const SHARING: &str = "gateway";
 
 /// The name and the tests of each process. The longest start first, so that none runs alone at the
 /// end.

@@ -1,6 +1,6 @@
 //! The marks of tests, such as `#[ignore = "long, alone, 3 min"]`.
 //!
-//! A test without `long` runs whenever its needs are met. ARCHITECTURE.md explains the words.
+//! A test without `long` runs whenever its needs are met. CONTRIBUTING.md explains the words.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

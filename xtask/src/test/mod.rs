@@ -27,6 +27,7 @@ mod jobs;
 pub mod mark;
 mod needs;
 mod plan;
+pub mod release_check;
 mod rerun;
 mod results;
 mod runner;
@@ -57,8 +58,8 @@ pub struct Test {
     /// Run only the end-to-end tests whose names contain this, also long ones.
     #[arg(long)]
     only: Option<String>,
-    /// Run the tests on this PostgreSQL version (16 or 18) instead of the installed one. Downloads
-    /// it with micromamba. A few crates' own tests still use the installed one.
+    /// Run the tests on this PostgreSQL version (15 to 18) instead of the installed one. Downloads
+    /// it with micromamba. Take-overs of Debian's clusters and the drivers use the installed one.
     #[arg(long)]
     postgres: Option<u32>,
     /// Use a release instead of a debug build for end-to-end tests and drivers.
@@ -88,7 +89,11 @@ pub fn test(options: &Test) -> Result<()> {
     if let Some(spent) = options.spent {
         times.earlier(Duration::from_secs(spent));
     }
-    let run = Run { postgres: options.postgres, is_extended: options.selection().has_long };
+    let run = Run {
+        postgres: options.postgres,
+        is_extended: options.selection().has_long,
+        installs_all: false,
+    };
     let failures =
         setup::target()?.join(format!("test-failures/{}", UNIX_EPOCH.elapsed()?.as_secs()));
     let mut runner = Runner::new(Supplies::new(run), std::path::absolute(failures)?);
@@ -106,12 +111,7 @@ pub fn test(options: &Test) -> Result<()> {
 }
 
 fn steps(options: &Test, runner: &mut Runner, times: &mut Times) -> Result<()> {
-    // Users restore with zstd, without Quorate.
-    times.step("install what is missing", |_| {
-        postgresql()?;
-        setup::install_missing("zstd")?;
-        setup::fault_programs()
-    })?;
+    times.step("install what is missing", |_| install_basics())?;
     let selection = options.selection();
     let tests = times.step("build", |_| build_tests(&selection))?;
     let plan = Plan::new(tests, &selection, &Commits::read()?);
@@ -138,6 +138,14 @@ fn steps(options: &Test, runner: &mut Runner, times: &mut Times) -> Result<()> {
     }
     let budget = options.budget.map(|minutes| Duration::from_secs(60) * minutes);
     long_tests(&plan.long, budget, runner, &program, times)
+}
+
+/// Installs the programs that tests use without a mark.
+fn install_basics() -> Result<()> {
+    postgresql()?;
+    // Users restore with zstd, without Quorate.
+    setup::install_missing("zstd")?;
+    setup::fault_programs()
 }
 
 /// Downloads the versions that tests use without a mark.

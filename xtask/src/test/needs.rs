@@ -32,10 +32,10 @@ const WORDS: &[(&str, u32, Supplier)] = &[
     ("pg18", 0, |_| named("QUORATE_E2E_POSTGRES_NEW", setup::other_version(NEWER)?)),
     ("pg-minors", 1, minor_versions),
     ("pg-old", 0, |run| named("QUORATE_E2E_POSTGRES_OLD", setup::older_version(run.postgres)?)),
-    ("promtool", 0, |_| promtool()),
+    ("promtool", 0, promtool),
     ("psycopg", 0, psycopg),
-    ("regress", 0, |_| given("QUORATE_E2E_REGRESS", "the source that `cargo xtask regress` built")),
-    ("repack", 0, |run| with_extension(run, "pg_repack").map(|_| Vec::new())),
+    ("regress", 0, regress),
+    ("repack", 0, repack),
     ("root", 0, |_| root()),
     // A release has no removable safety mechanisms, so these tests use the debug build.
     ("sabotage", 0, |_| named("QUORATE_SABOTAGE_BIN", setup::debug_program()?)),
@@ -71,6 +71,8 @@ pub struct Run {
     pub postgres: Option<u32>,
     /// Whether the run builds earlier releases, and the features for object stores and encryption.
     pub is_extended: bool,
+    /// Whether it also installs PostgreSQL's source, pg_repack and promtool: the release check.
+    pub installs_all: bool,
 }
 
 /// Why a test cannot run.
@@ -218,8 +220,30 @@ fn with_extension(run: &Run, extension: &str) -> Result<PathBuf> {
     bin.ok_or_else(|| Unavailable(format!("install the extension {extension}")).into())
 }
 
-/// Installs nothing, because Debian's package also starts a server.
-fn promtool() -> Result<Variables> {
+fn regress(run: &Run) -> Result<Variables> {
+    const VARIABLE: &str = "QUORATE_E2E_REGRESS";
+    if run.installs_all && std::env::var_os(VARIABLE).is_none() {
+        return named(VARIABLE, crate::regress::installed_source()?);
+    }
+    given(VARIABLE, "the source that `cargo xtask regress` built")
+}
+
+fn repack(run: &Run) -> Result<Variables> {
+    if run.installs_all
+        && with_extension(run, "pg_repack").is_err()
+        && let Some(major) = setup::newest_debian_major()
+    {
+        setup::extension(major, "repack")?;
+    }
+    with_extension(run, "pg_repack").map(|_| Vec::new())
+}
+
+/// Never installs Debian's package, because that also starts a server.
+fn promtool(run: &Run) -> Result<Variables> {
+    if run.installs_all && !on_path("promtool") {
+        let bin = setup::promtool()?;
+        return Ok(vec![("PATH", format!("{}:{bin}", std::env::var("PATH")?))]);
+    }
     require(on_path("promtool"), "`cargo xtask metrics` installs it")?;
     Ok(Vec::new())
 }

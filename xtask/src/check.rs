@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
-use crate::setup::{root, run};
+use crate::setup::{command, conda_programs, on_path, root, run};
 use crate::test::early_return;
 use crate::test::mark::Mark;
 use crate::{cycles, fuzz, scripts};
@@ -42,6 +42,12 @@ const OWNERS: [(&str, &[&str]); 11] = [
     ("quorate-upgrade", &["server"]),
 ];
 
+/// Linters that take too long to compile: each with its version in conda-forge, and its arguments.
+const PREBUILT: [(&str, &str, &[&str]); 2] = [
+    ("cargo-deny", "0.19", &["--locked", "check", "licenses", "sources", "bans"]),
+    ("actionlint", "1.7", &[".github/workflows/ci.yml", ".github/workflows/packages.yml"]),
+];
+
 const EARLY_RETURN: &str =
     "a test must not pass by returning early: fail, and declare the need in its mark";
 
@@ -54,12 +60,36 @@ pub fn check() -> Result<()> {
     fuzz::check()?;
     let root = root()?;
     scripts::check(&root)?;
+    let skipped = prebuilt_linters(&root)?;
     let problems = tidy(&root)?;
-    if problems.is_empty() {
+    ensure!(problems.is_empty(), "{}", problems.join("\n"));
+    if skipped.is_empty() {
         println!("all checks passed");
-        return Ok(());
+    } else {
+        println!("{}\nall other checks passed", skipped.join("\n"));
     }
-    bail!("{}", problems.join("\n"))
+    Ok(())
+}
+
+/// Runs those of [`PREBUILT`] that this host has or can download. Returns a line for each other one.
+fn prebuilt_linters(root: &Path) -> Result<Vec<String>> {
+    let mut skipped = Vec::new();
+    for (name, version, args) in PREBUILT {
+        let program = if on_path(name) {
+            Ok(name.to_owned())
+        } else {
+            conda_programs(&format!("{name}={version}"), name).map(|bin| format!("{bin}/{name}"))
+        };
+        match program {
+            Ok(program) => {
+                let words = [&[program.as_str()], args].concat();
+                let status = command(&words, &[]).current_dir(root).status()?;
+                ensure!(status.success(), "correct what {name} reports");
+            }
+            Err(error) => skipped.push(format!("SKIPPED {name}: {error:#}")),
+        }
+    }
+    Ok(skipped)
 }
 
 /// Returns the violations of the project's own rules.

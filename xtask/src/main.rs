@@ -15,6 +15,7 @@ mod demo;
 mod drivers;
 mod fuzz;
 mod metrics;
+mod notices;
 mod package;
 mod page;
 mod regress;

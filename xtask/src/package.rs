@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
+use crate::notices::notices;
 use crate::setup::{install, on_path, root, run, target};
 
 /// Options of `cargo xtask package`.
@@ -33,6 +34,17 @@ const DOCUMENTS: [(&str, &str); 3] = [
     ("CHANGELOG.md", "changelog"),
     ("packaging/haproxy.cfg", "examples/haproxy.cfg"),
     ("packaging/keepalived.conf", "examples/keepalived.conf"),
+];
+
+/// The manual and the pages that it links to. They keep their paths, which error messages name.
+const MANUAL: [&str; 7] = [
+    "docs",
+    "ARCHITECTURE.md",
+    "CHANGELOG.md",
+    "CONTRIBUTING.md",
+    "README.md",
+    "SECURITY.md",
+    "TESTS.md",
 ];
 
 const COPYRIGHT: &str = "Quorate is licensed under the Apache License, Version 2.0:\n\
@@ -82,7 +94,10 @@ fn add_files(tree: &Path, program: &Path) -> Result<()> {
     for (file, place) in DOCUMENTS {
         put(&documents.join(place), &read(&root()?.join(file))?)?;
     }
-    put(&documents.join("copyright"), COPYRIGHT.as_bytes())?;
+    let into = std::path::absolute(&documents)?;
+    output(Command::new("cp").arg("-R").args(MANUAL).arg(into).current_dir(root()?))?;
+    // Of all documentation, slim container images keep only this file.
+    put(&documents.join("copyright"), format!("{COPYRIGHT}\n{}", notices()?).as_bytes())?;
     output(Command::new("gzip").arg("-9nr").arg(pages).arg(documents.join("changelog")))?;
     let exemption = read(&root()?.join("packaging/debian/needrestart.conf"))?;
     put(&tree.join("etc/needrestart/conf.d/quorate.conf"), &exemption)?;

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 /// The reason for a decision, the same in log files, `quorate status` and events.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Because {
-    /// A stable id: `R1` to `R19` (see `docs/reference/authority.md`), or another one, such as
-    /// `op-pause`.
+    /// A stable id: a rule such as `R5` (see `docs/reference/authority.md`), or another one,
+    /// such as `op-pause`.
     pub rule: String,
     /// One sentence a person can read.
     pub sentence: String,

@@ -12,6 +12,10 @@ pub const FEEDBACK_CHUNK: usize = 8 * 1024;
 /// `pg_stat_replication`.
 pub const FEEDBACK_BATCH: Duration = Duration::from_millis(20);
 
+/// Time between two requests for the position of a standby that has replayed all WAL. Its answers
+/// only show that it is alive.
+pub const IDLE_ASK_EVERY: Duration = Duration::from_millis(750);
+
 /// How much of a standby's command is read: the slot's name in it has at most 63 bytes.
 pub const COMMAND_BYTES_MAX: usize = 256;
 

@@ -240,8 +240,8 @@ fn renamed(mut startup: Startup, peer: NodeId) -> Startup {
 
 /// Server to standby. Counts WAL before sending it, as the standby may confirm it at once.
 ///
-/// Often asks a counted standby for its positions: by itself, PostgreSQL reports what it has
-/// replayed only once a second.
+/// Often asks a counted standby for its positions while it has WAL to replay: by itself,
+/// PostgreSQL reports what it has replayed only once a second.
 async fn forward(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
@@ -253,6 +253,7 @@ async fn forward(
     let mut splitter = Splitter::new();
     let mut chunk = vec![0; limits::WAL_CHUNK];
     let mut streaming = false;
+    let mut is_idle = false;
     let mut ask = tokio::time::interval(LAG_ASK_EVERY);
     ask.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -260,8 +261,13 @@ async fn forward(
             n = from.read(&mut chunk) => n.map_err(Error::io("reading WAL for a standby"))?,
             _ = ask.tick(), if asks && streaming && splitter.at_boundary() => {
                 let mut question = BytesMut::new();
-                put_ask(&mut question, Lsn(sent.load(Ordering::Relaxed)), postgres_clock());
+                let end = Lsn(sent.load(Ordering::Relaxed));
+                put_ask(&mut question, end, postgres_clock());
                 send(&mut to, &question).await?;
+                is_idle = replayed_by(peer, purpose) >= Some(end);
+                if is_idle {
+                    ask.reset_after(limits::IDLE_ASK_EVERY);
+                }
                 continue;
             }
         };
@@ -283,6 +289,9 @@ async fn forward(
             } else if let FromServer::XLogData { start, .. } = FromServer::parse(part.seen)? {
                 let end = start.0.saturating_add((part.len - XLOG_HEADER) as u64);
                 sent.fetch_max(end, Ordering::Relaxed);
+                if std::mem::take(&mut is_idle) {
+                    ask.reset();
+                }
             }
         }
         if let Purpose::Follower(aggregator) = purpose
@@ -310,6 +319,13 @@ fn postgres_clock() -> i64 {
     const UNIX_TO_2000: Duration = Duration::from_secs(946_684_800);
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     i64::try_from(now.saturating_sub(UNIX_TO_2000).as_micros()).unwrap_or(i64::MAX)
+}
+
+/// How far a counted standby has replayed, by its last report.
+fn replayed_by(peer: NodeId, purpose: &Purpose) -> Option<Lsn> {
+    let Purpose::Follow { aggregator, .. } = purpose else { return None };
+    let (_, heard) = aggregator.snapshot().links.into_iter().find(|(name, _)| *name == peer)?;
+    Some(heard?.at.apply)
 }
 
 /// Standby to server. Counts feedback before it reaches the local server.

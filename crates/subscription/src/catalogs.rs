@@ -44,7 +44,8 @@ fn roles(membership: &str) -> String {
             SELECT r::text FROM pg_roles r WHERE rolname <> 'quorate'
             UNION ALL SELECT {membership}::text FROM pg_auth_members m WHERE member::regrole::text <> 'quorate'
             UNION ALL SELECT s::text FROM pg_db_role_setting s
-                WHERE (pg_get_userbyid(setrole), setconfig) <> (current_user, '{{transaction_timeout=0}}') OR setdatabase = 0
+                WHERE ((pg_get_userbyid(setrole), setconfig) <> (current_user, '{{transaction_timeout=0}}') OR setdatabase = 0)
+                    AND pg_get_userbyid(setrole) <> 'quorate'
             UNION ALL SELECT p::text FROM pg_parameter_acl p) parts (part)"
     )
 }
@@ -70,7 +71,8 @@ const SHARED: &str = "
         FROM pg_auth_members m JOIN pg_roles r ON r.oid = member WHERE rolname <> 'quorate'
         UNION ALL SELECT format('the settings of a role or database (%s)', concat_ws(' in ', rolname, datname)), pair
         FROM pg_db_role_setting LEFT JOIN pg_roles r ON r.oid = setrole LEFT JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) pair
-        WHERE (rolname, pair) IS DISTINCT FROM (current_user, 'transaction_timeout=0') OR setdatabase = 0
+        WHERE ((rolname, pair) IS DISTINCT FROM (current_user, 'transaction_timeout=0') OR setdatabase = 0)
+            AND rolname IS DISTINCT FROM 'quorate'
         UNION ALL SELECT object, (pg_get_userbyid(owner), rest, pg_get_userbyid(grantee), privilege_type, is_grantable)::text FROM (
             SELECT format('a database (%s)', datname), datdba, coalesce(datacl, acldefault('d', datdba)),
                 (greatest(oid, 16383), greatest(dattablespace, 16383), datallowconn, datconnlimit)::text FROM pg_database

@@ -7,8 +7,11 @@
 //! A task that serves one connection or request needs no supervision. Its panic closes that
 //! connection, and a client must not be able to end the node.
 
+mod ticks;
+
 use std::sync::OnceLock;
 
+pub use ticks::{tick, until_tick};
 use tokio::task::JoinHandle;
 
 type Handler = Box<dyn Fn(&'static str) + Send + Sync>;

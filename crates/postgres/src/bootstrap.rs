@@ -186,8 +186,9 @@ pub(crate) async fn set_up(options: &ServerOptions, dir: &Path) -> Result<(), Er
     command.args(["--synchronous_commit=local", "--default_transaction_read_only=off"]);
     command.args(["-c", "exit_on_error=on", "-c", "search_path=pg_catalog", "postgres"]);
     command.current_dir(dir);
-    let outcome =
-        tool::run(command, Some([&ENTRY[..], &RIGHTS].concat().join("\n") + "\n"), |_| {}).await?;
+    let unlogged = crate::sql::statement_log::set();
+    let script = [&ENTRY[..], &RIGHTS, &[unlogged.as_str()]].concat().join("\n") + "\n";
+    let outcome = tool::run(command, Some(script), |_| {}).await?;
     outcome.success("postgres --single")?;
     Ok(())
 }

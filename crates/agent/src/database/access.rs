@@ -10,6 +10,17 @@ use super::Database;
 use crate::limits::ACCESS_EVERY;
 
 impl Database {
+    /// Lets the probes' session follow the settings that a writer gives its role, until dropped.
+    pub(super) async fn stay_unlogged(&self) {
+        loop {
+            tokio::time::sleep(ACCESS_EVERY).await;
+            if matches!(self.fact(), Server::Standby | Server::Writer(_)) {
+                // `quorate status` reports statements that keep failing.
+                let _ = Box::pin(self.admin.renew_logged_session()).await;
+            }
+        }
+    }
+
     /// On a writer, restores what is missing at once, and then every [`ACCESS_EVERY`]. `last` is
     /// when that was done last.
     pub(super) fn keep_access(self: &Arc<Self>, last: &mut Option<Moment>) {

@@ -88,7 +88,12 @@ impl Database {
             self.recovery_progress.send_replace(None);
             let watching = async {
                 let Status::Running { pid } = running else { return std::future::pending().await };
-                tokio::join!(self.keep_probing(), self.watch_silence(pid), self.watch_recovery())
+                tokio::join!(
+                    self.keep_probing(),
+                    self.watch_silence(pid),
+                    self.watch_recovery(),
+                    self.stay_unlogged()
+                )
             };
             tokio::select! {
                 _ = watching => {}
@@ -103,7 +108,7 @@ impl Database {
             self.probe().await;
             self.keep_access(&mut access);
             tokio::select! {
-                () = tokio::time::sleep(PROBE_EVERY) => {}
+                () = quorate_tasks::tick(PROBE_EVERY) => {}
                 () = self.look.notified() => {}
             }
         }

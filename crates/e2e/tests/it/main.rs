@@ -53,6 +53,7 @@ mod patching;
 mod plain;
 mod planned_work;
 mod probes;
+mod quiet;
 mod random;
 mod reads;
 mod regions;

@@ -5,7 +5,7 @@
 //! receive the change with the WAL.
 
 use super::connection::Pool;
-use super::{Admin, is_true};
+use super::{Admin, is_true, statement_log};
 use crate::Error;
 use crate::bootstrap::{ENTRY, RIGHTS};
 
@@ -65,8 +65,10 @@ impl Admin {
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`].
     pub async fn keep_access(&self) -> Result<Option<&'static str>, Error> {
-        let row = self.questions.row("list privileges of role quorate", STATE).await?;
-        let [role, database, open, named] = [0, 1, 2, 3].map(|column| is_true(&row, column));
+        let sql = format!("SELECT *, {} FROM ({STATE}) AS state", statement_log::is_set());
+        let row = self.questions.row("list privileges of role quorate", &sql).await?;
+        let [role, database, open, named, has_settings] =
+            [0, 1, 2, 3, 4].map(|column| is_true(&row, column));
         let state = State { role, database, open, named };
         // If a superuser had to log in to another database, that has no such table.
         let rights = match self.questions.ask("list privileges of role quorate", HAS_RIGHTS).await {
@@ -74,7 +76,7 @@ impl Admin {
             Err(Error::Sql { source, .. }) if source.as_db_error().is_some() => false,
             Err(error) => return Err(error),
         };
-        if role && open && named && rights {
+        if role && open && named && rights && has_settings {
             return Ok(None);
         }
         let superuser = self.superuser().await;
@@ -88,7 +90,8 @@ impl Admin {
         for statement in ENTRY.iter().chain(RIGHTS.iter().filter(|_| !rights)) {
             superuser.ask("restore the privileges of role quorate", statement).await?;
         }
-        for pool in [&self.questions, &self.marker, &self.slow, &self.logins] {
+        superuser.ask("keep role quorate out of the log", &statement_log::set()).await?;
+        for pool in [&self.questions, &self.marker, &self.slow, &self.logins, &self.snapshots] {
             pool.renew();
         }
         Ok(match (database, open, role && rights) {
@@ -97,7 +100,7 @@ impl Admin {
                 "the database postgres accepted no connections: Quorate opened it for role quorate",
             ),
             (.., false) => Some("role quorate lacked privileges: Quorate restored them"),
-            // Earlier releases did not grant `CONNECT` explicitly.
+            // Earlier releases did not grant `CONNECT` explicitly, and set nothing for the log.
             (true, true, true) => None,
         })
     }

@@ -17,6 +17,7 @@ use tokio_postgres::{AsyncMessage, Client, Config, NoTls, SimpleQueryMessage, Si
 
 use super::access::{DATABASE, HAS_RIGHTS, TEMPLATE};
 use super::failures::Failures;
+use super::statement_log;
 use crate::limits::{CONNECT_TIMEOUT, FALLBACK_MAX, PROBE_TIMEOUT};
 use crate::{Error, PORT, ROLE, SUPERUSER, ServerOptions};
 
@@ -163,6 +164,14 @@ impl Pool {
         pool.config.options(more);
         pool.rights = Rights::SuperuserIn(database.to_owned());
         pool
+    }
+
+    /// Keeps a superuser's statements out of the log. For periodic checks that only read.
+    pub(super) fn unlogged(mut self) -> Self {
+        let off = switches(&statement_log::OFF.map(|(name, value)| (name, value.to_owned())));
+        let all = format!("{} {off}", self.config.get_options().unwrap_or_default());
+        self.config.options(all);
+        self
     }
 
     /// The best login, for callers that keep a connection of their own.

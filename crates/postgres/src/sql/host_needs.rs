@@ -141,7 +141,7 @@ impl Admin {
     }
 
     async fn read_needs(&self, database: &str, preloaded: &[String]) -> Result<HostCheck, Error> {
-        let pool = Pool::of_database(&self.options, &self.superuser, database);
+        let pool = Pool::of_database(&self.options, &self.superuser, database).unlogged();
         let mut check = HostCheck::default();
         let sql = format!("{LOCK_WAIT}{COLLATIONS}");
         let collations = match pool.ask("list the collations in use", &sql).await {

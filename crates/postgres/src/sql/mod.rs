@@ -26,6 +26,7 @@ mod probe;
 mod promote;
 mod schema_dump;
 mod slots;
+pub(crate) mod statement_log;
 mod subscriptions;
 mod validation_query;
 mod wal_flush;
@@ -45,7 +46,7 @@ use failures::Failures;
 pub use freeze::StandbyPosition;
 pub use host_needs::HostCheck;
 pub(crate) use host_needs::missing_libraries;
-use probe::Identity;
+use probe::{Identity, PendingRestart};
 pub use probe::{Probe, WalReceiver};
 pub use promote::Promoted;
 use quorate_core::fresh::Snapshot;
@@ -67,6 +68,7 @@ pub struct Admin {
     options: Arc<ServerOptions>,
     /// Values that are read once for each start of the server.
     identity: Mutex<Option<Identity>>,
+    pending_restart: Mutex<PendingRestart>,
     /// Short queries.
     questions: Pool,
     /// The term marker, which waits for standbys.
@@ -129,6 +131,7 @@ impl Admin {
         let pool = |bounded| Pool::new(&options, &superuser, bounded).noting(&failures);
         Self {
             identity: Mutex::default(),
+            pending_restart: Mutex::default(),
             questions: pool(true),
             marker: pool(false),
             slow: pool(false),

@@ -59,6 +59,13 @@ pub(super) struct Identity {
     timeline: TimelineId,
 }
 
+/// The parameters that waited for a restart after one load of the configuration.
+#[derive(Debug, Clone, Default)]
+pub(super) struct PendingRestart {
+    loaded_at: String,
+    names: Vec<String>,
+}
+
 /// The process that streams from the upstream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WalReceiver {
@@ -98,7 +105,7 @@ SELECT pg_is_in_recovery(), pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn(),
   CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_walfile_name(pg_current_wal_insert_lsn()) END,
   w.received_tli, a.receiver, w.status, a.startup_wait,
   extract(epoch FROM pg_postmaster_start_time()),
-  (SELECT string_agg(name, ',') FROM pg_settings WHERE pending_restart),
+  pg_conf_load_time(),
   concat_ws(',',
     CASE WHEN current_setting('fsync') <> 'on' THEN 'fsync' END,
     CASE WHEN current_setting('full_page_writes') <> 'on' THEN 'full_page_writes' END,
@@ -129,6 +136,11 @@ FROM (SELECT max(wait_event) FILTER (WHERE backend_type = 'startup') AS startup_
             FROM pg_stat_activity) AS activity OFFSET 0) AS a
   LEFT JOIN pg_stat_wal_receiver AS w ON true,
   (SELECT pg_current_snapshot() AS snapshot OFFSET 0) AS now";
+
+/// `pg_settings` formats every parameter, which costs more than the whole probe.
+const PENDING_RESTART: &str = "\
+SET LOCAL statement_timeout = 0;
+SELECT pg_conf_load_time(), string_agg(name, ',') FROM pg_settings WHERE pending_restart";
 
 /// Finds the session that holds the lock for which replay waits, the oldest first. Replay takes
 /// only exclusive locks, so every other lock on the same object blocks it. `pg_blocking_pids` does
@@ -169,7 +181,19 @@ impl Admin {
         Ok(identity)
     }
 
-    /// Reads the state, with a second query if replay waits for a lock.
+    /// Reads these parameters once for each load of the configuration.
+    async fn pending_restart(&self, loaded_at: Option<&str>) -> Result<Vec<String>, Error> {
+        let known = self.pending_restart.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if Some(known.loaded_at.as_str()) == loaded_at {
+            return Ok(known.names);
+        }
+        let row = self.questions.row("list settings that need a restart", PENDING_RESTART).await?;
+        let found = PendingRestart { loaded_at: need(&row, 0, "a time")?, names: names(&row, 1) };
+        self.pending_restart.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&found);
+        Ok(found.names)
+    }
+
+    /// Reads the state, with a second query after a reload, or if replay waits for a lock.
     ///
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`], [`Error::Unreadable`].
@@ -183,6 +207,7 @@ impl Admin {
         };
         let started_at = need(&row, 10, "the start time")?;
         let identity = self.identity(started_at).await?;
+        let pending_restart = self.pending_restart(row.get(11)).await?;
         let lsn = |column| field::<Lsn>(&row, column, "a WAL position");
         let timeline = match row.get(5) {
             Some(file) => timelines::of_file_name(file),
@@ -194,10 +219,6 @@ impl Admin {
         let snapshot_end = need(&row, 16, "a transaction ID")?;
         // The age of an id is the number of ids assigned since. So this needs no new id.
         let assigned_since: u64 = need(&row, 17, "an age")?;
-        let names = |column: usize| {
-            let text = row.get(column).unwrap_or_default();
-            text.split(',').filter(|n| !n.is_empty()).map(str::to_owned).collect()
-        };
         Ok(Probe {
             in_recovery: is_true(&row, 0),
             received: lsn(1)?,
@@ -217,8 +238,8 @@ impl Admin {
             version: identity.version,
             system_id: identity.system_id,
             started_at,
-            pending_restart: names(11),
-            unsafe_settings: names(12),
+            pending_restart,
+            unsafe_settings: names(&row, 12),
             snapshot_end,
             next_id: snapshot_end + assigned_since,
         })
@@ -228,6 +249,12 @@ impl Admin {
         let rows = self.questions.ask("report which session delays replay", HOLDER).await?.rows;
         rows.first().map_or(Ok(None), |row| transaction(row, 0))
     }
+}
+
+/// A column with names that commas separate.
+fn names(row: &SimpleQueryRow, column: usize) -> Vec<String> {
+    let text = row.get(column).unwrap_or_default();
+    text.split(',').filter(|n| !n.is_empty()).map(str::to_owned).collect()
 }
 
 /// A column with an age in milliseconds. It is negative after the wall clock was set back, which

@@ -150,7 +150,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     ensure!(wrong_rows == 0, "{wrong_rows} rows are missing or from nowhere");
     if options.only.is_none() {
         demo::run(&binary, options.build.bin_dir.as_deref(), options.runs)?;
-        load::idle(&options.build, &binary, Duration::from_secs(40))?;
+        crate::idle::run(&options.build, &binary, None, Duration::from_secs(40))?;
         load::busy(&options.build, &binary, Duration::from_secs(60 * options.load_minutes))?;
     }
     Ok(())

@@ -1,43 +1,18 @@
-//! Measures the load of an idle `quorate`, and its behaviour while all processors are busy.
+//! Measures the behaviour of `quorate` while all processors are busy.
 
 use std::hint::black_box;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use quorate_e2e::binary::Binary;
-use quorate_e2e::process::{Usage, usage};
+use quorate_e2e::check;
 use quorate_e2e::workload::Options as Load;
-use quorate_e2e::{Cluster, check};
 
 use crate::Build;
 use crate::failover::start;
 use crate::table::{markdown, seconds};
-
-/// Processor and memory of each node's `quorate` process, PostgreSQL not counted.
-pub(crate) fn idle(build: &Build, binary: &Binary, time: Duration) -> Result<()> {
-    let cluster = start(build, binary)?;
-    let before = usages(&cluster)?;
-    std::thread::sleep(time);
-    let after = usages(&cluster)?;
-    let rows = before.iter().zip(&after).map(|((name, old), (_, new))| {
-        let share = (new.cpu - old.cpu).as_secs_f64() / time.as_secs_f64() * 100.0;
-        let mib = new.resident as f64 / 1024.0 / 1024.0;
-        vec![name.clone(), format!("{share:.2} %"), format!("{mib:.1} MiB")]
-    });
-    let rows: Vec<_> = rows.collect();
-    println!("{}", markdown(&["idle node", "of one processor", "resident"], &rows));
-    Ok(())
-}
-
-fn usages(cluster: &Cluster) -> Result<Vec<(String, Usage)>> {
-    let of = |node: &quorate_e2e::cluster::Node| {
-        let pid = node.pid().context("the node does not run")?;
-        Ok((node.name().to_owned(), usage(pid)?))
-    };
-    cluster.nodes_up().map(of).collect()
-}
 
 /// Counts terms and the longest pause while as many threads spin as there are processors.
 pub(crate) fn busy(build: &Build, binary: &Binary, time: Duration) -> Result<()> {

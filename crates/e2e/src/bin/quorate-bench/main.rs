@@ -12,6 +12,7 @@ mod backup;
 mod demo;
 mod failover;
 mod gateway;
+mod idle;
 mod lag;
 mod load;
 mod regions;
@@ -67,10 +68,13 @@ pub(crate) enum Bench {
         #[arg(long, default_value_t = 3)]
         runs: usize,
     },
-    /// Processor and memory of `quorate` while nothing happens, PostgreSQL not counted.
+    /// Processor and memory of each node while nothing happens.
     Idle {
         #[command(flatten)]
         build: Build,
+        /// Another `quorate`, whose cluster is measured at the same time.
+        #[arg(long, value_name = "PROGRAM")]
+        peer: Option<PathBuf>,
         /// Seconds to watch.
         #[arg(long, default_value_t = 40)]
         seconds: u64,
@@ -131,8 +135,9 @@ fn main() -> Result<()> {
         Bench::Shards(options) => shards::run(&options),
         Bench::Streams(options) => streams::run(&options),
         Bench::Demo { build, runs } => demo::run(&build.binary()?, build.bin_dir.as_deref(), runs),
-        Bench::Idle { build, seconds } => {
-            load::idle(&build, &build.binary()?, Duration::from_secs(seconds))
+        Bench::Idle { build, peer, seconds } => {
+            let peer = peer.map(Binary::at).transpose()?;
+            idle::run(&build, &build.binary()?, peer.as_ref(), Duration::from_secs(seconds))
         }
         Bench::CpuLoad { build, minutes } => {
             load::busy(&build, &build.binary()?, Duration::from_secs(60 * minutes))

@@ -182,6 +182,10 @@ impl Disk {
         done
     }
 
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.unsealed().is_none()
+    }
+
     /// Whether the last write has been alone for long enough to be sealed.
     pub(crate) fn seal_due(&self) -> bool {
         self.unsealed().is_some_and(|at| at.elapsed() >= limits::SEAL_AFTER)

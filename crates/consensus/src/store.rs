@@ -187,6 +187,11 @@ impl<M: Machine, N: Id> LogStore<M, N> {
         self.memory().last()
     }
 
+    /// Whether no write waits for its seal.
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.disk.is_sealed()
+    }
+
     /// Seals the last write if it is time, in the background.
     pub(crate) fn seal_if_due(&self) {
         if !self.disk.seal_due() {

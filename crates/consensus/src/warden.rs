@@ -143,9 +143,16 @@ pub(crate) async fn run<M: Machine>(node: Weak<Node<M>>) {
         }
         finish_change(&node, &seen);
         node.log.seal_if_due();
+        // Under a leader, only the end of its lease is not announced by the metrics.
+        let is_settled = led && stance.handover == Handover::No && node.log.is_sealed();
+        let silence = if view.leads { Duration::ZERO } else { heard.unwrap_or_default() };
+        let pause = match is_settled {
+            true => sleep(node.timing.lease().saturating_sub(silence) + limits::LEASE_MARGIN),
+            false => sleep(limits::WARDEN_CYCLE),
+        };
         drop(node);
         tokio::select! {
-            () = sleep(limits::WARDEN_CYCLE) => {}
+            () = pause => {}
             _ = metrics.changed() => {}
         }
     }

@@ -15,6 +15,8 @@ use crate::limits;
 
 const LENGTH: usize = 4;
 const SEQUENCE: usize = 8;
+/// The bytes that rustls asks for in one read.
+const TLS_READ: usize = 4096;
 
 /// One connection. Nothing here waits, except `wait`.
 pub(super) struct Channel {
@@ -167,21 +169,26 @@ impl Channel {
 
     fn fill(&mut self) -> io::Result<()> {
         for _ in 0..limits::BEAT_READS_MAX {
-            match self.tls.read_tls(&mut self.socket) {
+            let length = match self.tls.read_tls(&mut self.socket) {
                 Ok(0) => {
                     self.ended = true;
                     return Ok(());
                 }
-                Ok(_) => self.heard_anything = true,
+                Ok(length) => length,
                 Err(e) if e.kind() == ErrorKind::WouldBlock => return Ok(()),
                 Err(e) if e.kind() == ErrorKind::Interrupted => continue,
                 Err(e) => return Err(e),
-            }
+            };
+            self.heard_anything = true;
             if let Err(err) = self.tls.process_new_packets() {
                 let _ = self.flush(); // The alert that says why.
                 return Err(io::Error::new(ErrorKind::InvalidData, err));
             }
             self.take_plaintext()?;
+            // Most likely the socket is empty. If not, the next `poll` returns at once.
+            if length < TLS_READ {
+                break;
+            }
         }
         Ok(())
     }

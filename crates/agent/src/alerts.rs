@@ -67,7 +67,7 @@ pub async fn run(node: Arc<Node>) {
             watch = Watch::default();
             node.pending.set(Vec::new());
         }
-        tokio::time::sleep(ALERT_EVERY).await;
+        quorate_tasks::tick(ALERT_EVERY).await;
     }
 }
 

@@ -82,7 +82,7 @@ pub struct Backups {
     /// The summary of the archive that this node last read as the writer.
     coverage: Mutex<Option<Coverage>>,
     /// The ban on a folder that this node has found as the writer.
-    left: Mutex<Option<Left>>,
+    pub(crate) left: tokio::sync::watch::Sender<Option<Left>>,
     /// Whether the last attempt to get a data directory used the archive.
     pub(crate) has_seeded: AtomicBool,
     /// See [`head::host`].

@@ -11,7 +11,7 @@ use quorate_core::{Answer, Because, NodeId};
 use quorate_link::clock;
 use tokio::time::Instant;
 
-use crate::limits::{ATTEND_EVERY, COORDINATE_EVERY, MEMBERSHIP_RETRY};
+use crate::limits::{ATTEND_EVERY, COORDINATE_EVERY, IDLE_DECIDE_EVERY, MEMBERSHIP_RETRY};
 use crate::node::Node;
 
 /// Runs until the process ends.
@@ -40,11 +40,12 @@ pub async fn run(node: Arc<Node>) {
                 .unwrap_or_else(|| Because::new("leader", "the coordinator has not reported yet"));
             node.set_coordinator_reason(reason);
         }
+        let pause = if leads { COORDINATE_EVERY } else { ATTEND_EVERY };
         tokio::select! {
             _ = state.changed() => {}
             _ = leader.changed() => {}
             () = node.parts.health.changed.notified() => { node.wake.notify_one(); }
-            () = tokio::time::sleep(if leads { COORDINATE_EVERY } else { ATTEND_EVERY }) => {}
+            () = node.parts.health.idle.pause(pause, IDLE_DECIDE_EVERY) => {}
         }
     }
 }

@@ -18,6 +18,8 @@ use quorate_link::Pulse;
 use quorate_replication::{Gate, Verdict};
 use tokio::sync::{Notify, watch};
 
+use crate::idle::Idle;
+
 /// The health table of a node.
 pub struct Health {
     me: NodeId,
@@ -30,6 +32,8 @@ pub struct Health {
     pub changed: Notify,
     /// Counts these changes, for all other tasks.
     pub news: watch::Sender<u64>,
+    /// Whether the reports show an idle cluster.
+    pub idle: Idle,
 }
 
 impl Health {
@@ -44,6 +48,7 @@ impl Health {
             watch: Mutex::default(),
             changed: Notify::new(),
             news: watch::Sender::new(0),
+            idle: Idle::default(),
         })
     }
 
@@ -60,6 +65,7 @@ impl Health {
         self.update_gate(effect.gate);
         drop(table);
         if effect.news {
+            self.idle.interrupt();
             self.changed.notify_one();
             self.news.send_modify(|n| *n += 1);
         }
@@ -111,12 +117,21 @@ impl Health {
     /// Sets the status that this node reports; each heartbeat adds its own details. Returns whether
     /// others should receive it at once.
     pub fn set_status(&self, status: NodeStatus) -> bool {
+        self.idle.observe(&status);
         self.change(|t, now| ((), t.set_status(status, now))).1
     }
 
     /// Sets the symptoms that this node reports.
     pub(crate) fn set_symptoms(&self, symptoms: Symptoms) {
         self.table.lock().unwrap_or_else(PoisonError::into_inner).set_symptoms(symptoms);
+    }
+
+    /// Looks for what no report announces: a silent peer, and a stall of this node's loop.
+    pub(crate) fn check_idle(&self) {
+        if let Some(beat) = self.look(Table::beat) {
+            self.idle.observe(&beat.status);
+            self.idle.check((self.clock)());
+        }
     }
 
     /// This node's symptoms.
@@ -205,6 +220,7 @@ impl Pulse for Health {
         let beat: Option<Beat> = serde_json::from_slice(beat).ok();
         if let Some(beat) = &beat {
             self.check_report(&beat.status);
+            self.idle.observe(&beat.status);
         }
         let (answer, _) = self.change(|t, now| t.heard(from, beat, now));
         serde_json::to_vec(&answer).unwrap_or_default()

@@ -14,6 +14,8 @@ use quorate_core::upstream::feeds;
 use quorate_core::{Lsn, Moment, NodeId, Term, TimelineId};
 use quorate_link::clock;
 use quorate_replication::{Lagging, Positions};
+use quorate_tasks::tick;
+use tokio::time::Instant;
 
 use crate::node::{Node, wall_millis};
 
@@ -192,19 +194,30 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Runs until the process ends.
 pub async fn run(node: Arc<Node>) {
     let (finest, _) = LAG_LEVELS[0];
-    let mut remembered = clock::now();
+    let mut reigning = node.reigning.subscribe();
+    let mut released = node.parts.aggregator.watch();
+    let idle = &node.parts.health.idle;
+    let mut remember_at = tick(finest).deadline();
     loop {
         let now = clock::now();
-        let reign = node.reigning.borrow().as_ref().map(|r| r.term);
+        let reign = reigning.borrow_and_update().as_ref().map(|r| r.term);
         if reign.is_some_and(|term| node.lags.judge(&node, term, now)) {
             // Reported at once, as gateways act on it.
             node.wake.notify_one();
         }
-        if now.since(remembered) >= finest {
-            remembered = now;
+        if Instant::now() >= remember_at {
+            remember_at = tick(finest).deadline();
             node.lags.remember(&node);
         }
-        tokio::time::sleep(LAG_EVERY).await;
+        if released.borrow_and_update().has_changed() {
+            idle.interrupt();
+        }
+        tokio::select! {
+            () = idle.pause(if reign.is_some() { LAG_EVERY } else { finest }, finest) => {}
+            // Only the first commit wakes this task.
+            Ok(()) = released.changed(), if idle.is_idle() => idle.interrupt(),
+            _ = reigning.changed() => {}
+        }
     }
 }
 

@@ -21,6 +21,7 @@ pub mod durable_file;
 pub mod fitness;
 pub mod follow;
 pub mod health;
+pub mod idle;
 pub mod lag;
 pub mod limits;
 mod new_data;

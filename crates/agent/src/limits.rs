@@ -11,6 +11,18 @@ pub use quorate_core::limits::{
 /// How often a new writer checks whether the former one's lease has ended. Clients wait meanwhile.
 pub const LEASE_LOOK: Duration = Duration::from_millis(20);
 
+/// Time without activity after which a cluster is idle. The short timeouts of decisions end sooner.
+pub const IDLE_AFTER: Duration = Duration::from_secs(5);
+/// A silence, an age of a report or a disk write of this length ends the idle time.
+pub const IDLE_DELAY_MAX: Duration = Duration::from_millis(400);
+/// With a lower `suspect_after_ms`, a cluster is never idle: a silence would be noticed too late.
+pub const IDLE_SUSPECT_MIN: Duration = Duration::from_millis(750);
+/// Time between two decisions in an idle cluster. It must stay well below `OBSERVER_GAP`.
+pub const IDLE_DECIDE_EVERY: Duration = Duration::from_millis(500);
+
+/// How long periodic work leaves to the probe of the same tick.
+pub const PROBE_GRACE: Duration = Duration::from_millis(20);
+
 /// Time between two checks that a running server still has its data directory.
 pub const DATA_LOOK: Duration = Duration::from_secs(1);
 /// How long a list of backups waits for the writer to make the folder of a new archive.
@@ -190,8 +202,8 @@ pub const RESTORE_ABORT_LOOK: Duration = Duration::from_millis(500);
 
 /// Pause between two checks of the slots of other regions.
 pub const REGION_LOOK: Duration = Duration::from_millis(500);
-/// Pause between two checks whether the writer's work must begin or stop, as for a switchover.
-pub const WRITER_WORK_LOOK: Duration = Duration::from_millis(100);
+/// Pause before the writer's work begins, or begins again.
+pub const WRITER_WORK_PAUSE: Duration = Duration::from_millis(100);
 /// Longest pause between two looks at the records. A change of the state or the gate causes one at once.
 pub const RECORDS_LOOK: Duration = Duration::from_secs(1);
 

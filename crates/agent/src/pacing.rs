@@ -12,7 +12,7 @@ use quorate_link::clock;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::limits::PACING_EVENT_EVERY;
+use crate::limits::{IDLE_DECIDE_EVERY, PACING_EVENT_EVERY};
 use crate::node::Node;
 use crate::slots::record;
 
@@ -68,7 +68,7 @@ impl Pacing {
                 noted = Some(now);
                 quorate_tasks::spawn("pacing-event", note(Arc::clone(&node)));
             }
-            tokio::time::sleep(LAG_EVERY).await;
+            node.parts.health.idle.pause(LAG_EVERY, IDLE_DECIDE_EVERY).await;
         }
     }
 }

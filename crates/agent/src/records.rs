@@ -99,7 +99,7 @@ async fn run<W: RecordWork, S, G>(
             }
             Ok(()) = states.changed() => {}
             Ok(()) = gates.changed() => {}
-            () = sleep(RECORDS_LOOK) => {}
+            () = quorate_tasks::tick(RECORDS_LOOK) => {}
         }
     }
 }

@@ -15,7 +15,10 @@ use quorate_link::clock;
 use quorate_postgres::{Promoted, history as timeline_history};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::limits::{CONFIRM_RETRY, CYCLE, LEASE_LOOK, MESSAGES_MAX, REJOIN_WAIT, YIELD};
+use crate::limits::{
+    CONFIRM_RETRY, CYCLE, IDLE_SUSPECT_MIN, LEASE_LOOK, MESSAGES_MAX, PROBE_GRACE, REJOIN_WAIT,
+    YIELD,
+};
 use crate::node::{Node, Order};
 use crate::perform::{self, Message, Outcome, Running, spawn_proposal};
 use crate::wal_feed::FeedNews;
@@ -110,16 +113,26 @@ pub async fn run(node: Arc<Node>, mut orders: mpsc::Receiver<Order>) -> std::io:
     if memory.promise == Promise::Lost {
         quorate_tasks::spawn("confirm-state", confirm(Arc::clone(&node), messages.clone()));
     }
+    let mut was_probed = false;
+    let mut before = node.parts.consensus.state();
     loop {
         let now = Arc::clone(&state.borrow_and_update());
+        if !Arc::ptr_eq(&std::mem::replace(&mut before, Arc::clone(&now)), &now) {
+            node.parts.health.idle.interrupt();
+        }
         let awaits_lease = |it: &Reign| !it.own.open && !node.parts.health.lease_clear(it.own.term);
-        let pause =
-            if memory.reign.as_ref().is_some_and(awaits_lease) { LEASE_LOOK } else { CYCLE };
+        let awaits_lease = memory.reign.as_ref().is_some_and(awaits_lease);
         cycle(&node, &mut memory, &messages, &now).await;
+        let pause = match (awaits_lease, std::mem::take(&mut was_probed)) {
+            (true, _) => LEASE_LOOK,
+            // The next probe's answer causes a cycle anyway.
+            (false, true) => quorate_tasks::until_tick(CYCLE) + PROBE_GRACE,
+            (false, false) => quorate_tasks::until_tick(CYCLE),
+        };
         tokio::select! {
             _ = state.changed() => {}
             () = node.wake.notified() => {}
-            () = changed(&mut facts) => {}
+            () = changed(&mut facts) => was_probed = true,
             () = changed(&mut server) => {}
             Some(message) = inbox.recv() => memory.take(&node, message),
             Some(news) = feeds.recv() => memory.take_feed(&node, news),
@@ -199,6 +212,11 @@ fn take_in(node: &Arc<Node>, memory: &mut Memory, messages: &mpsc::Sender<Messag
     let document = state.document();
     parts.health.set_strict(document.strict_reads);
     parts.health.set_suspect_after(document.suspect_after());
+    let is_settled =
+        state.authority.phase == Phase::Serving && state.lead.leads() && !node.awaits_calm();
+    if !is_settled || document.suspect_after() < IDLE_SUSPECT_MIN {
+        parts.health.idle.interrupt();
+    }
     // After a switch of versions, the other nodes learn only now that the lease is free.
     let is_switching =
         state.authority.is_switching_version() && state.authority.phase == Phase::Electing;

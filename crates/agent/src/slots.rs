@@ -244,7 +244,9 @@ impl Looker {
             self.node.wake.notify_one();
         }
         self.full = (level == DiskLevel::Full).then(|| self.full.unwrap_or_else(clock::now));
-        self.keep_reserve(becomes).await;
+        if !matches!(becomes, Reserve::Keep) {
+            self.keep_reserve(becomes).await;
+        }
     }
 
     async fn keep_reserve(&self, becomes: Reserve) {

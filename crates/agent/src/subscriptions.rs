@@ -20,6 +20,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::database::Database;
+use crate::limits::PROBE_GRACE;
 use crate::node::Node;
 
 mod judge;
@@ -28,7 +29,7 @@ pub(crate) use judge::obstacles_to_handover;
 
 /// Pause between two looks of the writer. A new subscription confirms too early for about this long.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// Pause between two looks of a standby, and after a failed change.
+/// Pause between two looks of a standby or of an idle writer, and after a failed change.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// Longest time for the change of one subscription.
 const RAISE_WAIT: Duration = Duration::from_secs(5);
@@ -79,7 +80,8 @@ impl Subscriptions {
         let Some(database) = &self.node.parts.database else { return };
         let (mut memory, mut looked) = (Memory::default(), None::<Instant>);
         loop {
-            sleep(LOOK_EVERY).await;
+            // A subscription neither begins nor applies a row without WAL, which ends the idle time.
+            self.node.parts.health.idle.pause(LOOK_EVERY, RETRY_AFTER).await;
             if self.serves() {
                 Box::pin(self.look_as_writer(database, &mut memory)).await;
                 continue;
@@ -142,6 +144,8 @@ async fn use_writer_timers(database: &Arc<Database>, serves: bool) {
 
 /// `None`: the server does not answer, which other findings report.
 async fn list(database: &Database) -> Option<Vec<Subscription>> {
+    // Beside the probe of the same tick, this query would need a new connection.
+    sleep(PROBE_GRACE).await;
     let all = database.admin.subscriptions().await.ok()?;
     database.set_has_subscriptions(!all.is_empty());
     Some(all)

@@ -46,7 +46,8 @@ pub(crate) fn start(node: Arc<Node>) -> std::io::Result<()> {
         let mut watch = Watch::new();
         loop {
             node.parts.health.set_symptoms(watch.look(&node));
-            std::thread::sleep(SYMPTOMS_EVERY);
+            node.parts.health.check_idle();
+            std::thread::sleep(quorate_tasks::until_tick(SYMPTOMS_EVERY));
         }
     };
     let thread = std::thread::Builder::new().name("symptoms".to_owned());

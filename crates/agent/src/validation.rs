@@ -23,13 +23,14 @@ pub struct Turn(Mutex<()>);
 pub async fn run(node: Arc<Node>) {
     let Some(database) = node.parts.database.clone() else { return };
     loop {
+        node.state_is(|state| !due(state, state.authority.term).1.is_empty()).await;
         let state = node.parts.consensus.state();
         if let Some(term) = node.serves(&state).filter(|_| !node.parts.gate.is_draining()) {
             let _turn = node.validation.0.lock().await;
             // Queries that an operator has run meanwhile are no longer due.
             look(&node, &database, term).await;
         }
-        tokio::time::sleep(VALIDATE_EVERY).await;
+        quorate_tasks::tick(VALIDATE_EVERY).await;
     }
 }
 

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use quorate_core::Term;
-use tokio::time::sleep;
 
-use crate::limits::WRITER_WORK_LOOK;
+use crate::limits::WRITER_WORK_PAUSE;
 use crate::node::Node;
 use crate::writer_term::Reigning;
 
@@ -14,7 +13,8 @@ pub trait WriterWork: Send + 'static {
     /// What the work depends on besides the term. Another plan ends the turn, and begins a new one.
     type Plan: PartialEq + Send + Sync + 'static;
 
-    /// The plan of this writer. `None`: there is nothing to do.
+    /// The plan of this writer. `None`: there is nothing to do. It may depend only on the replicated
+    /// state, the gate, the drain status and a ban of the archive's folder, whose changes are watched.
     fn plan(node: &Node, reign: &Reigning) -> Option<Self::Plan>;
 
     /// Works until [`Turn::over`]. Nothing cancels this future, so the work chooses where it stops.
@@ -45,9 +45,7 @@ impl<P: PartialEq> Turn<P> {
 
     /// Returns when the turn has ended.
     pub async fn over(&self) {
-        while self.lasts() {
-            sleep(WRITER_WORK_LOOK).await;
-        }
+        until(&self.node, || !self.lasts()).await;
     }
 }
 
@@ -59,9 +57,34 @@ pub async fn while_writer<W: WriterWork>(node: Arc<Node>, mut work: W) {
                 let node = Arc::clone(&node);
                 work.work(Turn { node, term, plan, plan_now: plan_now::<W> }).await;
             }
-            None => work.rest(&node),
+            None => {
+                let has_plan = || {
+                    work.rest(&node);
+                    plan_now::<W>(&node).is_some()
+                };
+                until(&node, has_plan).await;
+            }
         }
-        sleep(WRITER_WORK_LOOK).await;
+        quorate_tasks::tick(WRITER_WORK_PAUSE).await;
+    }
+}
+
+/// Waits for a condition on the inputs of plans.
+async fn until(node: &Node, mut condition: impl FnMut() -> bool) {
+    let mut state = node.parts.consensus.watch();
+    let mut reigning = node.reigning.subscribe();
+    let mut gate = node.parts.gate.changes();
+    let mut draining = node.draining.changes();
+    let mut ban = node.backups.left.subscribe();
+    while !condition() {
+        tokio::select! {
+            Ok(()) = state.changed() => {}
+            // The node holds these senders.
+            _ = reigning.changed() => {}
+            _ = gate.changed() => {}
+            _ = draining.changed() => {}
+            _ = ban.changed() => {}
+        }
     }
 }
 

@@ -252,7 +252,7 @@ pub(crate) async fn run(node: Arc<Node>, receivers: Vec<Receiver>) {
                 );
             }
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        quorate_tasks::tick(LOOK_EVERY).await;
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) async fn rotate(node: Arc<Node>, max_mb: Option<u32>) {
     let bytes = u64::from(max_mb.unwrap_or(LOG_MAX_MB)) << 20;
     let Some(database) = node.parts.database.as_ref().filter(|_| bytes > 0) else { return };
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        quorate_tasks::tick(LOOK_EVERY).await;
         let options = Arc::clone(&database.options);
         let rotate = move || quorate_postgres::rotate_log(&options, bytes);
         if let Ok(Err(error)) = tokio::task::spawn_blocking(rotate).await {

@@ -88,7 +88,7 @@ pub(crate) fn start(node: &Arc<Node>, config: &Config, web_tls: &Arc<TlsSource>)
     let (node, asked) = (Arc::clone(node), Arc::clone(&subsystems));
     quorate_tasks::spawn("findings", async move {
         loop {
-            tokio::time::sleep(FINDINGS_EVERY).await;
+            quorate_tasks::tick(FINDINGS_EVERY).await;
             node.vitals.set_findings(asked.iter().flat_map(|s| s.findings()).collect());
         }
     });

@@ -38,6 +38,8 @@ use reach::Reach;
 
 /// How often the view is updated without a notification, because WAL positions move all the time.
 const VIEW_EVERY: Duration = Duration::from_millis(100);
+/// The same in an idle cluster. The age of the view counts as lag of its replicas.
+const IDLE_VIEW_EVERY: Duration = Duration::from_millis(250);
 /// Silence after which running reads move to another server, if no part of their result has
 /// arrived. Longer than the silence that stops new reads, because a long read must start again.
 const ANSWER_SILENCE: Duration = Duration::from_secs(3);
@@ -113,7 +115,7 @@ impl Cluster {
                 _ = gate.changed() => {}
                 _ = reads.changed() => {}
                 _ = draining.changed() => {}
-                () = tokio::time::sleep(VIEW_EVERY) => {}
+                () = self.node.parts.health.idle.pause(VIEW_EVERY, IDLE_VIEW_EVERY) => {}
             }
             self.refresh();
         }
@@ -174,6 +176,7 @@ impl Cluster {
         wanted.synchronous_commit_floor = document.synchronous_commit_floor();
         wanted.max_lag_ms += follower::unmeasured_ms(&self.node, &state);
         let distance = |node| self.distance(&state, node);
+        let peers = self.node.parts.health.peers();
         View {
             writer_distance: writer.map(|writer| distance(writer.node)),
             acknowledged: writer.and_then(|writer| self.acknowledged_by(writer)),
@@ -188,9 +191,9 @@ impl Cluster {
             draining: self.draining(&state),
             seeks_quiet: self.writer_seeks_quiet(),
             follows,
-            replicas: self.replicas(&state, &document),
-            silent: self.silent(),
-            lost: self.lost(),
+            replicas: self.replicas(&state, &document, &peers),
+            silent: Self::silent(&peers),
+            lost: Self::lost(&peers),
             ends: authority.ends(),
             last_loss: authority.last_loss(),
             wal_began: authority
@@ -297,18 +300,17 @@ impl Cluster {
 
     /// Nodes that were silent for so long that their connections are closed. A node that never
     /// reported is not lost: connections to it may have just begun.
-    fn lost(&self) -> BTreeSet<NodeId> {
+    fn lost(peers: &BTreeMap<NodeId, Peer>) -> BTreeSet<NodeId> {
         let now = clock::now();
         let is_lost = |peer: &Peer| peer.heard.is_some_and(|heard| now.since(heard) >= PEER_LOST);
-        let peers = self.node.parts.health.peers().into_iter();
-        peers.filter(|(_, peer)| is_lost(peer)).map(|(n, _)| n).collect()
+        peers.iter().filter(|(_, peer)| is_lost(peer)).map(|(n, _)| *n).collect()
     }
 
     /// Nodes that were silent for so long that running reads move to another server.
-    fn silent(&self) -> BTreeSet<NodeId> {
+    fn silent(peers: &BTreeMap<NodeId, Peer>) -> BTreeSet<NodeId> {
         let now = clock::now();
-        let peers = self.node.parts.health.peers().into_iter();
-        peers.filter(|(_, peer)| silence(peer, now) >= ANSWER_SILENCE).map(|(n, _)| n).collect()
+        let silent = peers.iter().filter(|(_, peer)| silence(peer, now) >= ANSWER_SILENCE);
+        silent.map(|(n, _)| *n).collect()
     }
 
     /// Repeats a query to the local server after errors, while this node stays the writer of this

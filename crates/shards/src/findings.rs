@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_core::finding::Finding;
 use quorate_core::shards::{self, AREA};
 use quorate_sql::{Error, Session};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::context::Context;
 use crate::limits::{GROUP_WAIT, LEFT_OVER_AFTER, LOOK_EVERY, REPORT_WAIT};
@@ -28,7 +28,7 @@ pub(crate) async fn run(context: Arc<Context>) {
     let mut since = BTreeMap::new();
     let mut session = None;
     loop {
-        sleep(LOOK_EVERY).await;
+        quorate_tasks::tick(LOOK_EVERY).await;
         let mut seen = of_groups(&context);
         // Other findings report a server that does not answer.
         if let Ok(Ok(found)) =

@@ -81,7 +81,11 @@ pub async fn run(node: Arc<Node>, upgrade_progress: Arc<UpgradeProgress>) {
         if is_due && Box::pin(end_inherited(&node, &database)).await.is_ok() {
             inspected = term;
         }
-        let _ = timeout(UPGRADE_LOOK, changes.changed()).await;
+        let may_be_due = state.authority.inherited.is_some()
+            && state.authority.writer == Some(node.parts.me)
+            && inspected != Some(state.authority.term);
+        let pause = if has_work || may_be_due { UPGRADE_LOOK } else { limits::LEFTOVERS_LOOK };
+        let _ = timeout(pause, changes.changed()).await;
     }
 }
 

@@ -7,6 +7,8 @@ pub(crate) use quorate_subscription::limits::CATALOGS_EVERY;
 
 /// Interval of looks at a major upgrade's servers and streams.
 pub(crate) const UPGRADE_LOOK: Duration = Duration::from_millis(500);
+/// Pause between two looks for the files of an interrupted rehearsal, while there is no upgrade.
+pub(crate) const LEFTOVERS_LOOK: Duration = Duration::from_secs(5);
 /// Most databases that follow in an upgrade. PostgreSQL 18 has 10 replication origins by default.
 pub(crate) const UPGRADE_STREAMS_MAX: usize = 10;
 /// Lag below which the other version counts as current.

@@ -85,7 +85,7 @@ pub(crate) fn look_for_leader(node: &Arc<Node>, led: &mut Led) {
     let is_member = !state.cluster_id.is_empty() && state.nodes.contains_key(&me);
     // If another node knows a leader, the voters have a majority, and the leader sends the alerts.
     let is_led = !is_member
-        || node.parts.consensus.status().leader.is_some()
+        || node.parts.consensus.leader().borrow().is_some()
         || node.with_view(coordinated_peer).is_some();
     let alert = match led.look(is_led, node.no_majority.get().is_some(), clock::now()) {
         None => return,

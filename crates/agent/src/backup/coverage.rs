@@ -33,13 +33,16 @@ pub(super) async fn run(node: Arc<Node>) {
     let mut last: Option<(Basis, Moment)> = None;
     let mut full = FullFolders::default();
     loop {
-        sleep(COVERAGE_LOOK).await;
+        quorate_tasks::tick(COVERAGE_LOOK).await;
         let basis = basis(&node);
         let is_same = |old: &Basis| basis.as_ref().is_some_and(|new| new.place == old.place);
         if !last.as_ref().is_some_and(|(old, _)| is_same(old)) {
             (last, *lock(&node.backups.coverage)) = (None, None);
         }
-        let Some(basis) = basis else { continue };
+        let Some(basis) = basis else {
+            node.state_is(|state| state.document().archive.to.is_some()).await;
+            continue;
+        };
         let is_fresh =
             |(old, at): &(Basis, Moment)| *old == basis && clock::now().since(*at) < COVERAGE_EVERY;
         if last.as_ref().is_some_and(is_fresh) {

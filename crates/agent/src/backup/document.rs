@@ -15,7 +15,8 @@ pub(super) async fn run(node: Arc<Node>) {
     let mut stored: Option<(Place, u64)> = None;
     let mut logged = String::new();
     loop {
-        sleep(ARCHIVE_LOOK).await;
+        node.state_is(|state| state.document().archive.to.is_some()).await;
+        quorate_tasks::tick(ARCHIVE_LOOK).await;
         let state = node.parts.consensus.state();
         let (Some(_), Some(version)) = (node.serves(&state), state.documents.back()) else {
             continue;

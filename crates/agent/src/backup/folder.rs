@@ -130,7 +130,7 @@ fn claim(node: &Node) -> Claim {
 /// replicated state accepts it only when all members can read it.
 pub(super) async fn leave(node: &Node, place: &Place, why: String) -> Failure {
     let left = Left { to: place.to.clone(), folder: place.cluster.clone(), why };
-    *lock(&node.backups.left) = Some(left.clone());
+    node.backups.left.send_replace(Some(left.clone()));
     let failure = left.sentence().into();
     if node.parts.consensus.state().archive.left.as_ref() != Some(&left) {
         record(node, Change::Archive { change: ArchiveChange::Leave { left } }).await;
@@ -141,7 +141,7 @@ pub(super) async fn leave(node: &Node, place: &Place, why: String) -> Failure {
 /// The ban on the folder that the cluster would use now, as far as this node has one.
 pub(super) fn left(node: &Node) -> Option<Left> {
     let state = &node.parts.consensus.state();
-    let bans = [state.archive.left.clone(), lock(&node.backups.left).clone()];
+    let bans = [state.archive.left.clone(), node.backups.left.borrow().clone()];
     bans.into_iter().flatten().find(|left| left.applies(state))
 }
 

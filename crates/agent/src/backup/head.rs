@@ -13,7 +13,7 @@ use quorate_core::limits::{HEAD_EVERY_MS, HEAD_FLUSH_MARGIN_MS};
 use quorate_core::state::WallMillis;
 use quorate_core::{Moment, Term};
 use quorate_link::clock;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::folder::{Admission, leave, left};
 use super::{Failure, Place, apart, flush, lock, replaced};
@@ -38,7 +38,8 @@ struct Watch {
 pub(super) async fn run(node: Arc<Node>) {
     let mut last: Option<Watch> = None;
     loop {
-        sleep(ARCHIVE_LOOK).await;
+        node.state_is(|state| state.document().archive.to.is_some()).await;
+        quorate_tasks::tick(ARCHIVE_LOOK).await;
         let Some((place, _, Head { term, .. })) = current(&node) else { continue };
         let now = clock::now();
         last.take_if(|watch| !watch.place.is_same_folder(&place) || watch.term != term);

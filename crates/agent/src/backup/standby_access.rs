@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_core::backup::{Location, location};
 use quorate_core::{Moment, observed};
 use quorate_link::clock;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::{Place, apart, replaced, writable};
 use crate::node::Node;
@@ -29,7 +29,7 @@ pub(super) async fn run(node: Arc<Node>) {
     let mut proved: Option<(Place, Moment)> = None;
     let mut failing_since = None;
     loop {
-        sleep(LOOK).await;
+        quorate_tasks::tick(LOOK).await;
         // Without a writer, the last result holds for the election.
         let Some(is_comparable) = another_node_archives(&node) else { continue };
         let place = writable(&node, Duration::ZERO).await.ok().filter(|_| is_comparable);

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use quorate_postgres::Status;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
 
 use crate::database::Database;
 use crate::limits::DATA_LOOK;
@@ -20,7 +19,7 @@ pub(crate) async fn run(database: Arc<Database>) {
     };
     let control = database.options.data_dir.join("global/pg_control");
     loop {
-        sleep(DATA_LOOK).await;
+        quorate_tasks::tick(DATA_LOOK).await;
         let Some(pid) = running() else { continue };
         let path = control.clone();
         let is_missing = matches!(spawn_blocking(move || path.try_exists()).await, Ok(Ok(false)));

@@ -21,7 +21,7 @@ impl Database {
     /// Runs until dropped.
     pub(super) async fn watch_recovery(&self) {
         loop {
-            sleep(WORK_LOOK).await;
+            quorate_tasks::tick(WORK_LOOK).await;
             if self.is_recovering() {
                 self.follow_recovery().await;
                 self.recovery_progress.send_replace(None);

@@ -21,7 +21,15 @@ const FIXED_SINCE: u32 = 16;
 /// Runs until the process ends.
 pub(crate) async fn run(database: Arc<Database>) {
     let mut pause = KNOCK_EVERY;
+    let mut tunnels = database.feed.live();
+    let mut facts = database.facts();
     loop {
+        // `database` holds both senders.
+        let _ = facts.wait_for(|it| it.probe.as_ref().is_some_and(|it| it.in_recovery)).await;
+        if *tunnels.borrow() > 0 {
+            pause = KNOCK_EVERY;
+            let _ = tunnels.wait_for(|open| *open == 0).await;
+        }
         sleep(pause).await;
         if database.options.install.major() >= FIXED_SINCE
             || database.fact() != ServerFact::Standby

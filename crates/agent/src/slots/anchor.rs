@@ -21,7 +21,7 @@ use quorate_postgres::Error;
 use quorate_postgres::anchor::{Session, exists};
 pub(crate) use standby::before_start;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 pub(crate) use writer::before_switchover;
 
 use super::lock;
@@ -125,7 +125,7 @@ pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
     let mut standby = standby::Standby::default();
     let mut session = None;
     loop {
-        let next = Instant::now() + EVERY;
+        let next = quorate_tasks::tick(EVERY);
         let state = node.parts.consensus.state();
         let (term, server) = (state.authority.term, database.fact());
         let is_used = !state.document().slots.is_empty() || exists(&database.options).await;
@@ -162,7 +162,7 @@ pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
         if !is_used || matches!(server, Server::Writer(_)) {
             node.anchor.forget();
         }
-        tokio::time::sleep_until(next).await;
+        next.await;
     }
 }
 

@@ -4,17 +4,24 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsString;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use quorate_core::Moment;
 
-use crate::limits::{PROCESSOR_LOOK, PROCESSOR_WAIT_LONG, PROCESSOR_WINDOW};
+use crate::limits::{PROCESSOR_LOOK, PROCESSOR_WAIT_LONG, PROCESSOR_WINDOW, SYMPTOMS_EVERY};
+
+/// Room for three numbers of 64 bits.
+const SCHEDSTAT_BYTES: usize = 64;
 
 /// Nanoseconds on the run queue, and the number of times that a processor was given.
 type Waits = (u64, u64);
 
 #[derive(Debug, Default)]
 pub(super) struct ProcessorWait {
+    /// Each thread's `schedstat`. Opening it costs several times as much as reading it.
+    files: BTreeMap<OsString, File>,
     /// The sums of each thread at the last look.
     threads: BTreeMap<OsString, Waits>,
     /// The long averages between two looks within the window, oldest first.
@@ -28,8 +35,10 @@ impl ProcessorWait {
     /// The worst recent average and since when waits have been long, if they are. A kernel without
     /// `schedstat` never reports that.
     pub(super) fn look(&mut self, now: Moment) -> Option<(Duration, Moment)> {
-        if now.since(self.looked) >= PROCESSOR_LOOK {
-            self.note(read_threads(), now);
+        // The last call may have come late.
+        if now.since(self.looked) + SYMPTOMS_EVERY / 2 >= PROCESSOR_LOOK {
+            let threads = read_threads(&mut self.files);
+            self.note(threads, now);
         }
         self.long.iter().map(|(_, average)| *average).max().zip(self.since)
     }
@@ -52,11 +61,17 @@ impl ProcessorWait {
     }
 }
 
-fn read_threads() -> BTreeMap<OsString, Waits> {
+fn read_threads(files: &mut BTreeMap<OsString, File>) -> BTreeMap<OsString, Waits> {
+    let mut known = std::mem::take(files);
     let threads = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
     let waits = threads.filter_map(|thread| {
-        let text = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
-        Some((thread.file_name(), parse(&text)?))
+        let name = thread.file_name();
+        let open = || File::open(thread.path().join("schedstat")).ok();
+        let file = known.remove(&name).or_else(open)?;
+        let mut text = [0; SCHEDSTAT_BYTES];
+        let length = file.read_at(&mut text, 0).ok()?;
+        files.insert(name.clone(), file);
+        Some((name, parse(std::str::from_utf8(&text[..length]).ok()?)?))
     });
     waits.collect()
 }

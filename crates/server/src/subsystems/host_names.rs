@@ -65,7 +65,7 @@ impl Names {
                     Err(error) => tracing::debug!(%error, "cannot write {FILE}"),
                 }
             }
-            sleep(LOOK_EVERY).await;
+            quorate_tasks::tick(LOOK_EVERY).await;
         }
     }
 

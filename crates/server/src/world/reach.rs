@@ -102,6 +102,7 @@ impl Reach {
                 && let Err(error) = reach.node.parts.links.dial(to, Kind::Sql).await
             {
                 reach.known().failed_dials = Some((to, error.to_string()));
+                reach.node.parts.health.idle.interrupt();
                 tokio::time::sleep(DIAL_AGAIN).await;
             }
             let mut known = reach.known();

@@ -1,16 +1,16 @@
 //! The standbys that may answer reads now.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use quorate_core::State;
 use quorate_core::candidates::planned_successor;
-use quorate_core::coordinator::ClusterView;
+use quorate_core::coordinator::{ClusterView, Peer};
 use quorate_core::document::Document;
 use quorate_core::fitness::answers_alike;
 use quorate_core::lag::Ends;
 use quorate_core::status::Doing;
+use quorate_core::{NodeId, State};
 use quorate_gateway::{Broken, Replica};
 use quorate_link::clock;
 
@@ -20,11 +20,15 @@ use super::{Cluster, WalEnds, silence};
 const READS_SILENCE: Duration = Duration::from_millis(1500);
 
 impl Cluster {
-    pub(super) fn replicas(&self, state: &State, document: &Document) -> Vec<Replica> {
+    pub(super) fn replicas(
+        &self,
+        state: &State,
+        document: &Document,
+        peers: &BTreeMap<NodeId, Peer>,
+    ) -> Vec<Replica> {
         let parts = &self.node.parts;
         let authority = &state.authority;
         let now = clock::now();
-        let peers = parts.health.peers();
         let mut marks = self.marks.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((term, end, at)) = authority.writer.and_then(|w| parts.health.log_end(w))
             && term == authority.term
@@ -36,10 +40,9 @@ impl Cluster {
         }
         let report = authority.writer.and_then(|w| peers.get(&w)?.status.as_ref()?.writer.as_ref());
         let lags = report.filter(|w| w.term == authority.term).map(|w| &w.lags);
-        let view =
-            ClusterView { me: parts.me, now, state, voters: &BTreeSet::new(), peers: &peers };
+        let view = ClusterView { me: parts.me, now, state, voters: &BTreeSet::new(), peers };
         let mut replicas = Vec::new();
-        for (node, peer) in &peers {
+        for (node, peer) in peers {
             // Without this check, the last report of a lost host would count forever.
             if silence(peer, now) >= READS_SILENCE {
                 continue;

@@ -15,7 +15,7 @@ use quorate_core::state::{CertificateAuthority, Pins, State};
 use quorate_link::{Authority, Identity, clock};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::config::Config;
 use crate::tls::unix_millis;
@@ -23,6 +23,8 @@ use crate::web::client::ask_node;
 
 /// Pause between two looks at the certificate, in memory.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// The same in an idle cluster. Each step of a rotation ends the idle time.
+const IDLE_LOOK_EVERY: Duration = Duration::from_secs(2);
 /// Longest wait for another node's report.
 const REPORT_WAIT: Duration = Duration::from_secs(5);
 
@@ -47,7 +49,7 @@ impl OwnTrust {
                 tracing::error!(%error, "cannot renew the node's certificate for other nodes");
             }
             Box::pin(self.confirm_streams()).await;
-            sleep(LOOK_EVERY).await;
+            self.node.parts.health.idle.pause(LOOK_EVERY, IDLE_LOOK_EVERY).await;
         }
     }
 

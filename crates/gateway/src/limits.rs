@@ -34,7 +34,7 @@ pub const SETTING_LEN_MAX: usize = 16 * 1024;
 pub const SETTINGS_TRIES: u32 = 20;
 
 /// Bytes of a request on the fast path. A longer one may not leave in one write.
-pub const BRIEF_MAX: usize = 16 * 1024;
+pub const FAST_PATH_MAX: usize = 16 * 1024;
 
 /// Memory that an empty read buffer keeps.
 pub const KEPT_STASH: usize = 512;

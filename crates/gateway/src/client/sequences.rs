@@ -9,7 +9,7 @@ use quorate_wire::backend::Report;
 use quorate_wire::sql::Access;
 
 use crate::client::Client;
-use crate::pool::sequence_values::{Drawer, Drawn, Kept};
+use crate::pool::sequence_values::{Drawn, Kept, SequenceUser};
 use crate::pool::server::{Gone, Part, Server};
 use crate::protocol::group::{Effect, Group, Only};
 use crate::worker::thread::Worker;
@@ -41,9 +41,9 @@ pub(crate) struct Values {
 }
 
 /// The client and its present connection, to mark the values there.
-pub(crate) fn drawer(client: &Client) -> Drawer {
+pub(crate) fn sequence_user(client: &Client) -> SequenceUser {
     let handle = &client.handle;
-    Drawer { client: handle.id, since: handle.since, before: client.values.servers }
+    SequenceUser { client: handle.id, since: handle.since, before: client.values.servers }
 }
 
 /// From now on, no connection has the client's last values.
@@ -88,7 +88,7 @@ pub(crate) async fn prepare(
 /// Whether a session has other values than the last ones of this client, and may forget them. Where
 /// a sequence has a `CACHE` above 1 it may not: the values in the cache would be lost.
 pub(crate) fn has_foreign_values(client: &Client, server: &Server) -> bool {
-    !server.drawn.is_own(drawer(client)) && !client.account.functions().gives_ahead
+    !server.drawn.is_own(sequence_user(client)) && !client.account.functions().gives_ahead
 }
 
 /// Makes a session forget its sequence values.
@@ -105,11 +105,11 @@ pub(crate) async fn forget(server: &mut Server) -> Result<(), Gone> {
 /// After a transaction that wrote: notes whose values the session has, and who may use its
 /// connection.
 pub(crate) fn note_values(worker: &Worker, client: &mut Client, server: &mut Server) {
-    if server.drawn != Drawn::By(drawer(client)) {
+    if server.drawn != Drawn::By(sequence_user(client)) {
         // From now on, other connections have only outdated values of this client.
         moves_on(client);
     }
-    let own = drawer(client);
+    let own = sequence_user(client);
     server.drawn = server.drawn.with(own);
     server.kept = match client.values.next {
         _ if server.drawn != Drawn::By(own) => Kept::Anybody,
@@ -128,7 +128,7 @@ pub(crate) fn recall(worker: &Worker, client: &Client) -> Option<Box<Server>> {
     let view = worker.view();
     let writer = view.writer.filter(|_| !client.account.paused.get())?;
     let pool = client.account.pool(writer.node);
-    pool.own(drawer(client), Part::Writer(writer.term)).filter(|server| !server.is_over())
+    pool.own(sequence_user(client), Part::Writer(writer.term)).filter(|server| !server.is_over())
 }
 
 /// Notes that a client asks for a value that it drew before its present block.

@@ -13,7 +13,7 @@ use crate::listener::startup::Refused;
 use crate::pool::account::Account;
 use crate::pool::logins::{Known, check_floor};
 use crate::pool::server::{Answer, Server};
-use crate::protocol::settings::{Settings, Wish};
+use crate::protocol::settings::{Parameter, Settings};
 use crate::relay::directives;
 use crate::routing::read_only;
 use crate::worker::thread::Worker;
@@ -31,19 +31,19 @@ pub(crate) async fn known(
     if &*account.database == limits::CONSOLE_DATABASE {
         return Ok(Rc::new(crate::console::known()));
     }
-    let mut wishes = wishes(startup)?;
+    let mut parameters = parameters(startup)?;
     if let Some(address) = host {
-        application_name::at_login(&mut wishes, address);
+        application_name::at_login(&mut parameters, address);
     }
     // A read-only session is always reported as read-only.
-    wishes.retain(|(name, _)| !reads_only || !name.ends_with(b"transaction_read_only"));
-    check_floor(account, &wishes)?;
-    let wrong = |(name, value): &Wish| directives::wrong_value(name, value, worker);
-    if let Some(wrong) = wishes.iter().find_map(wrong) {
+    parameters.retain(|(name, _)| !reads_only || !name.ends_with(b"transaction_read_only"));
+    check_floor(account, &parameters)?;
+    let wrong = |(name, value): &Parameter| directives::wrong_value(name, value, worker);
+    if let Some(wrong) = parameters.iter().find_map(wrong) {
         return Err(fatal(wrong).into());
     }
     connect_privilege::look(worker, account).await?;
-    let how = (reads_only, wishes);
+    let how = (reads_only, parameters);
     if let Some(known) = account.login(&how) {
         return Ok(known);
     }
@@ -101,25 +101,25 @@ fn wrong(body: &[u8]) -> Report {
 }
 
 /// The settings in a startup packet, in the order of their names; the last value of each counts.
-pub(crate) fn wishes(startup: &Startup) -> Result<Vec<Wish>, Report> {
-    let mut wishes = std::collections::BTreeMap::new();
+pub(crate) fn parameters(startup: &Startup) -> Result<Vec<Parameter>, Report> {
+    let mut parameters = std::collections::BTreeMap::new();
     if let Some(options) = startup.get("options") {
         for (name, value) in options_in(options)? {
-            wishes.insert(name, value);
+            parameters.insert(name, value);
         }
     }
     for (name, value) in &startup.parameters {
         let special = matches!(&name[..], b"user" | b"database" | b"replication" | b"options");
         if !special && !name.starts_with(b"_pq_.") {
-            wishes.insert(name.to_ascii_lowercase().into(), Box::from(&value[..]));
+            parameters.insert(name.to_ascii_lowercase().into(), Box::from(&value[..]));
         }
     }
-    Ok(wishes.into_iter().collect())
+    Ok(parameters.into_iter().collect())
 }
 
 /// Settings in the form of command line options: `-c name=value`, `-cname=value`, `--name=value`,
 /// separated by blanks; a backslash takes the next character as it is.
-fn options_in(text: &[u8]) -> Result<Vec<Wish>, Report> {
+fn options_in(text: &[u8]) -> Result<Vec<Parameter>, Report> {
     let words = words(text);
     let mut found = Vec::new();
     let mut rest = words.iter();

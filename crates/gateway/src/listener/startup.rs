@@ -439,7 +439,7 @@ fn admit_replication(
     startup: &Startup,
     reads_only: bool,
 ) -> Result<Admitted, Refused> {
-    let packet = wal_client::packet(account, kind, &login_settings::wishes(startup)?)?;
+    let packet = wal_client::packet(account, kind, &login_settings::parameters(startup)?)?;
     wal_client::allowed(account, reads_only)?;
     Ok(Admitted::Replication(Rc::clone(account), packet))
 }

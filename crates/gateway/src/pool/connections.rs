@@ -11,7 +11,7 @@ use quorate_core::NodeId;
 use crate::limits;
 use crate::metrics::latency::Histogram;
 use crate::pool::account::Spec;
-use crate::pool::sequence_values::{Drawer, Drawn, Kept};
+use crate::pool::sequence_values::{Drawn, Kept, SequenceUser};
 use crate::pool::server::{Part, Server};
 use crate::pool::shortage::Short;
 use crate::protocol::settings::Settings;
@@ -229,7 +229,7 @@ impl Pool {
     }
 
     /// The idle connection that has this client's last sequence values, and no others.
-    pub(crate) fn own(&self, client: Drawer, part: Part) -> Option<Box<Server>> {
+    pub(crate) fn own(&self, client: SequenceUser, part: Part) -> Option<Box<Server>> {
         let mut idle = self.idle.borrow_mut();
         let at = idle.iter().rposition(|s| s.drawn == Drawn::By(client))?;
         let server = idle.remove(at);

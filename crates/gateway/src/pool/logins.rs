@@ -13,10 +13,10 @@ use crate::pool::account::Account;
 use crate::pool::server::Reported;
 use crate::protocol::commit_floor;
 use crate::protocol::exchange::PARAMETER;
-use crate::protocol::settings::{Settings, Wish};
+use crate::protocol::settings::{Parameter, Settings};
 
 /// How a client logs in: whether on the read-only port, and with which settings.
-pub(crate) type How = (bool, Vec<Wish>);
+pub(crate) type How = (bool, Vec<Parameter>);
 
 /// A client's login settings, and the parameters that are reported to it.
 #[derive(Debug, Default)]
@@ -44,9 +44,9 @@ impl Known {
 }
 
 /// Rejects login settings that put `synchronous_commit` below its floor, or hide warnings from the log.
-pub(crate) fn check_floor(account: &Account, wishes: &[Wish]) -> Result<(), Report> {
+pub(crate) fn check_floor(account: &Account, parameters: &[Parameter]) -> Result<(), Report> {
     let floor = account.spec().floor;
-    match wishes.iter().find_map(|(name, value)| commit_floor::asked(name, value, floor)) {
+    match parameters.iter().find_map(|(name, value)| commit_floor::asked(name, value, floor)) {
         Some(lowers) => Err(fatal(lowers.report(floor))),
         None => Ok(()),
     }

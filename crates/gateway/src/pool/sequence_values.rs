@@ -9,7 +9,7 @@ use crate::limits;
 /// A client on one of the connections where it drew values. Only the latest of them has its last
 /// values.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Drawer {
+pub(crate) struct SequenceUser {
     pub(crate) client: u32,
     /// When the client logged in: numbers of clients are used again.
     pub(crate) since: u64,
@@ -23,18 +23,18 @@ pub(crate) enum Drawn {
     #[default]
     Nobody,
     /// This client's alone.
-    By(Drawer),
+    By(SequenceUser),
     Several,
 }
 
 impl Drawn {
     /// The same after this client may have drawn values, too.
-    pub(crate) fn with(self, client: Drawer) -> Self {
+    pub(crate) fn with(self, client: SequenceUser) -> Self {
         if self.is_own(client) { Self::By(client) } else { Self::Several }
     }
 
     /// Whether the session has neither values of other clients nor outdated ones of this client.
-    pub(crate) fn is_own(self, client: Drawer) -> bool {
+    pub(crate) fn is_own(self, client: SequenceUser) -> bool {
         matches!(self, Self::Nobody) || self == Self::By(client)
     }
 }
@@ -131,7 +131,8 @@ mod tests {
 
     #[test]
     fn sequence_values_are_for_their_client_alone() {
-        let [first, second] = [1, 2].map(|client| Drawer { client, ..Drawer::default() });
+        let [first, second] =
+            [1, 2].map(|client| SequenceUser { client, ..SequenceUser::default() });
         let (clean, one) = (Drawn::Nobody, Drawn::Nobody.with(first));
         assert!(clean.is_own(first) && one.is_own(first) && !one.is_own(second));
         assert_eq!(one.with(first), one);
@@ -139,7 +140,7 @@ mod tests {
         let both = one.with(second);
         assert_eq!((both, both.with(second)), (Drawn::Several, Drawn::Several));
         assert!(!Drawn::Several.is_own(second));
-        let later = Drawer { before: 1, ..first };
+        let later = SequenceUser { before: 1, ..first };
         assert!(!one.is_own(later), "its last values are on another server");
     }
 }

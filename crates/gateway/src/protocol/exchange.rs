@@ -21,7 +21,7 @@ use crate::limits;
 use crate::protocol::command_tag::changed_rows;
 use crate::protocol::prepared_statements::{Described, Statement};
 use crate::protocol::result_limits::{Cap, TooLarge};
-use crate::protocol::settings::Wish;
+use crate::protocol::settings::Parameter;
 use crate::protocol::{rejected_writes, row_description};
 use crate::world::Token;
 use pipeline::Pipeline;
@@ -95,7 +95,7 @@ pub(crate) struct Seen {
     /// The body of an error that answers a request of the gateway.
     pub(crate) our_error: Option<Bytes>,
     /// Parameters that the server reported.
-    pub(crate) parameters: Vec<Wish>,
+    pub(crate) parameters: Vec<Parameter>,
     /// Rows that answer requests of the gateway.
     pub(crate) rows: Vec<Bytes>,
     /// Corrections for requests that the server did not execute.

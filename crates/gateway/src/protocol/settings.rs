@@ -161,7 +161,7 @@ fn put_recoded(sql: &mut BytesMut, text: &[u8]) {
 }
 
 /// A setting that a client asks for in its first packet: lower-case name and value.
-pub(crate) type Wish = (Box<[u8]>, Box<[u8]>);
+pub(crate) type Parameter = (Box<[u8]>, Box<[u8]>);
 
 /// The setting that hands a token over to a session.
 pub(crate) const TOKEN: &[u8] = b"quorate.token";

@@ -67,7 +67,7 @@ fn foreign_sequence_value(client: &Client, server: &Server, script: &Script) -> 
         return None;
     }
     sequences::asks(client);
-    let is_own = server.drawn.is_own(sequences::drawer(client));
+    let is_own = server.drawn.is_own(sequences::sequence_user(client));
     (!is_own).then(|| sequences::forgotten(client))
 }
 

@@ -159,7 +159,7 @@ impl Relay<'_> {
             let script = &statement.script;
             let values = match message.is_whole() {
                 true => bind.values(message),
-                false if script.names_processes && message.len <= limits::BRIEF_MAX => {
+                false if script.names_processes && message.len <= limits::FAST_PATH_MAX => {
                     return Err(Up::More);
                 }
                 false => b"",

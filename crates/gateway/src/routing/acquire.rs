@@ -399,7 +399,8 @@ fn at_hand(client: &Client, view: &View, group: &Group) -> Option<Box<Server>> {
         // The client does not need the connection that is reserved for it, and others wait.
         pool.forgets(client.handle.id);
     }
-    let own = client.values.keeps.then(|| pool.own(sequences::drawer(client), part)).flatten();
+    let own =
+        client.values.keeps.then(|| pool.own(sequences::sequence_user(client), part)).flatten();
     let server = own.or_else(|| pool.at_hand(part, &client.settings))?;
     // The gate closes before the view changes.
     (!server.is_over()).then_some(server)

@@ -14,7 +14,7 @@ use crate::protocol::group::{Group, Messages};
 use crate::read_options::Directive;
 use crate::routing::fresh;
 use crate::session::attempt::{link, linked, protocol, unlink};
-use crate::session::fast_path::{self, Begun, Brief};
+use crate::session::fast_path::{self, Begun, FastPath};
 use crate::session::lost_transactions::after_loss;
 use crate::session::next_group::next;
 use crate::session::{checkout, deferred_block};
@@ -48,9 +48,9 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
             transaction_times::begins(client, worker.micros());
             client.routing.replica.fallback.set(None);
             match fast_path::serve(worker, client, &group).await {
-                Brief::Answered => continue,
-                Brief::GoesOn(begun) => transaction(worker, client, &group, Ok(begun)).await,
-                Brief::Failed(after) => transaction(worker, client, &group, Err(after)).await,
+                FastPath::Answered => continue,
+                FastPath::GoesOn(begun) => transaction(worker, client, &group, Ok(begun)).await,
+                FastPath::Failed(after) => transaction(worker, client, &group, Err(after)).await,
             }
         };
         if let Err(end) = served {

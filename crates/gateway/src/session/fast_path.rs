@@ -31,7 +31,7 @@ use crate::transaction::statements::is_plain_read;
 use crate::worker::thread::Worker;
 
 /// The result of the fast path.
-pub(crate) enum Brief {
+pub(crate) enum FastPath {
     /// The client has its answer.
     Answered,
     /// The relay continues: from the beginning, or with this connection.
@@ -54,10 +54,10 @@ impl From<Box<Server>> for Begun {
 }
 
 /// Serves a group, as long as everything about it is usual.
-pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client, group: &Group) -> Brief {
-    let Some(asks) = Asks::of(client, group) else { return Brief::GoesOn(None) };
+pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client, group: &Group) -> FastPath {
+    let Some(asks) = Asks::of(client, group) else { return FastPath::GoesOn(None) };
     if !is_ordinary(worker, client) {
-        return Brief::GoesOn(None);
+        return FastPath::GoesOn(None);
     }
     let mut server = match acquire::at_once(worker, client, group) {
         Some(server) => server,
@@ -67,21 +67,21 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client, group: &Grou
                 if client.account.was_refused(group.fingerprint)
                     || !is_ordinary(worker, client) =>
             {
-                return Brief::GoesOn(Some(server.into()));
+                return FastPath::GoesOn(Some(server.into()));
             }
             Ok(server) => server,
-            Err(after) => return Brief::Failed(after),
+            Err(after) => return FastPath::Failed(after),
         },
     };
     let opens_block = client.block.is_deferred() && fresh::witness(client, &server).is_none();
     if opens_block || !asks.suits(client, &mut server) {
-        return Brief::GoesOn(Some(server.into()));
+        return FastPath::GoesOn(Some(server.into()));
     }
     link(client, &server);
     let passed_on = ask(worker, client, &mut server, asks).await;
     *client.handle.linked.borrow_mut() = None;
     if let Err(ahead) = passed_on {
-        return Brief::GoesOn(Some(Begun { server, ahead }));
+        return FastPath::GoesOn(Some(Begun { server, ahead }));
     }
     let now = worker.micros();
     let took = client.handle.began.get().map_or(0, |began| now.saturating_sub(began));
@@ -90,7 +90,7 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client, group: &Grou
     client.account.counters.served(client.routing.route.get());
     transaction_times::ends(client, &server, None, now);
     release(worker, client, server);
-    Brief::Answered
+    FastPath::Answered
 }
 
 /// The kinds of requests that the fast path can send.
@@ -108,7 +108,7 @@ impl Asks {
             && group.texts == 1
             && group.directive.is_none()
             && group.len == client.end.stash.len()
-            && group.len <= limits::BRIEF_MAX
+            && group.len <= limits::FAST_PATH_MAX
             && !(group.many
                 || group.has(Effect::ShowsToken)
                 || group.only == Only::LastValue

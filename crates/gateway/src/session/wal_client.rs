@@ -18,7 +18,7 @@ use crate::nodes::stream_header;
 use crate::pool::account::Account;
 use crate::pool::logins;
 use crate::pool::server::{ConnectionControl, Linked, Part};
-use crate::protocol::settings::Wish;
+use crate::protocol::settings::Parameter;
 use crate::replication::wal_sender;
 use crate::session::attempt::CUT;
 use crate::stream::BoxStream;
@@ -65,10 +65,14 @@ fn wrong(why: &str) -> Report {
 }
 
 /// The startup packet for the server.
-pub(crate) fn packet(account: &Account, kind: Kind, wishes: &[Wish]) -> Result<BytesMut, Report> {
+pub(crate) fn packet(
+    account: &Account,
+    kind: Kind,
+    parameters: &[Parameter],
+) -> Result<BytesMut, Report> {
     // Always sent, so that it goes before `ALTER ROLE ... SET`.
     let mut startup = Startup::new(&[("application_name", "")]);
-    for (name, value) in wishes {
+    for (name, value) in parameters {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         startup.set(&text(name), &text(value));
     }
@@ -81,7 +85,7 @@ pub(crate) fn packet(account: &Account, kind: Kind, wishes: &[Wish]) -> Result<B
             startup.set("replication", "true");
         }
         Kind::Logical => {
-            logins::check_floor(account, wishes)?;
+            logins::check_floor(account, parameters)?;
             startup.set("database", &account.database);
             startup.set("replication", "database");
         }

@@ -8,16 +8,16 @@ use std::rc::Rc;
 
 use crate::limits;
 use crate::net::address::SOCKET;
-use crate::protocol::settings::{Settings, Wish};
+use crate::protocol::settings::{Parameter, Settings};
 use crate::worker::handle::Handle;
 
 const NAME: &[u8] = b"application_name";
 
 /// Adds the address to the sorted settings of a login.
-pub(crate) fn at_login(wishes: &mut Vec<Wish>, address: SocketAddr) {
-    match wishes.binary_search_by(|(name, _)| name[..].cmp(NAME)) {
-        Ok(at) => wishes[at].1 = with_host(&wishes[at].1, address),
-        Err(at) => wishes.insert(at, (NAME.into(), with_host(b"", address))),
+pub(crate) fn at_login(parameters: &mut Vec<Parameter>, address: SocketAddr) {
+    match parameters.binary_search_by(|(name, _)| name[..].cmp(NAME)) {
+        Ok(at) => parameters[at].1 = with_host(&parameters[at].1, address),
+        Err(at) => parameters.insert(at, (NAME.into(), with_host(b"", address))),
     }
 }
 

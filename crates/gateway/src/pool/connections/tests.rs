@@ -221,14 +221,14 @@ fn a_connection_held_for_a_client_that_left_goes_to_a_waiting_one() {
     crowd.arrive();
     crowd.look();
     let mut server = crowd.holding.remove(0);
-    server.drawn = Drawn::By(Drawer::default());
+    server.drawn = Drawn::By(SequenceUser::default());
     server.kept = Kept::Held(u64::MAX);
     crowd.pool.put(server);
     assert!(!crowd.pool.is_awaited());
     crowd.arrive();
     crowd.look();
     assert!(crowd.pool.is_awaited() && crowd.served == [0]);
-    crowd.pool.forgets(Drawer::default().client);
+    crowd.pool.forgets(SequenceUser::default().client);
     crowd.look();
     assert_eq!(crowd.served, [0, 1]);
 }

@@ -2,10 +2,11 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::plain_server::PlainServer;
-use quorate_e2e::postgres;
+use quorate_e2e::{limits, postgres};
 use rustix::process::Pid;
 
 use super::Options;
@@ -70,6 +71,17 @@ impl Primary {
         ))
     }
 
+    /// Without them, a commit would wait for ever.
+    fn wait_for_standbys(&self) -> Result<()> {
+        let query = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'";
+        let deadline = Instant::now() + limits::RECOVER;
+        while self.server.sql(&[query])? != STANDBYS.len().to_string() {
+            ensure!(Instant::now() < deadline, "the stack's standbys do not stream");
+            std::thread::sleep(limits::POLL);
+        }
+        Ok(())
+    }
+
     /// Resets the tables before runs that write.
     pub(crate) fn tidy(&self) -> Result<()> {
         let connect = format!("\\c {USER}");
@@ -117,11 +129,12 @@ impl Stack {
             let mut settings = common_settings(rig)?;
             settings.push(format!(
                 "primary_conninfo=host=127.0.0.1 port={port} user=postgres application_name={name} \
-                 sslmode={sslmode}"
+                 sslmode={sslmode} sslcert=none"
             ));
             primary.server.standby(&rig.dir().join(format!("{name}-{sslmode}")), &settings)
         };
         let standbys = STANDBYS.into_iter().map(standby).collect::<Result<_>>()?;
+        primary.wait_for_standbys()?;
         let rule = format!("ANY 1 ({})", STANDBYS.join(", "));
         let set = format!("ALTER SYSTEM SET synchronous_standby_names = '{rule}'");
         primary.server.sql(&[&set, "SELECT pg_reload_conf()"])?;

@@ -36,7 +36,8 @@ pub(crate) fn run(rig: &Rig, route: &Route, case: &Case, time: Duration) -> Resu
     command.args(["-n", "-U", USER]).args(case.args).args(route.address.words());
     command.args(["-c", &case.clients.to_string(), "-j", &threads.to_string()]);
     command.args(["-T", &time.as_secs().to_string(), USER]).env("PGPASSWORD", PASSWORD);
-    command.env("PGSSLMODE", route.sslmode);
+    // libpq uses no TLS if it may not look for a certificate in its home, such as root's.
+    command.env("PGSSLMODE", route.sslmode).env("HOME", rig.dir());
     command.current_dir(rig.dir()).stdout(File::create(&out)?).stderr(File::create(&err)?);
     let mut child = command.spawn().context("cannot run pgbench")?;
     let deadline = Instant::now() + time + PATIENCE;

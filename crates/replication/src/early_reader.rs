@@ -54,11 +54,20 @@ impl EarlyReader {
     /// # Errors
     /// If the directory cannot be watched, or a segment cannot be read.
     pub async fn run(&self) -> io::Result<()> {
-        while self.aggregator.delivered(self.term).is_some() {
+        let mut is_first = true;
+        loop {
             self.read_while_it_pays().await?;
+            if self.aggregator.delivered(self.term).is_none() {
+                return Ok(());
+            }
+            if std::mem::take(&mut is_first) {
+                tracing::info!(
+                    "the overlapped flush steps aside while this host's processors are saturated; \
+                     only this first time is logged"
+                );
+            }
             Headroom::regained().await;
         }
-        Ok(())
     }
 
     async fn read_while_it_pays(&self) -> io::Result<()> {
@@ -71,9 +80,6 @@ impl EarlyReader {
         let mut present: Option<Segment> = None;
         loop {
             written(&writes, &mut buffer).await?;
-            if headroom.is_used_up() {
-                return Ok(());
-            }
             let Some(delivered) = self.aggregator.delivered(self.term) else { return Ok(()) };
             let last = Lsn(delivered.0.saturating_sub(1).max(self.fork.0));
             let begin = last.0 - last.0 % self.segment_bytes;
@@ -85,7 +91,12 @@ impl EarlyReader {
                     Segment { file, begin, sent: None }
                 }
             };
-            self.send(present.insert(segment), &mut buffer)?;
+            let segment = present.insert(segment);
+            let before = segment.sent.map(|sent| sent.at);
+            self.send(segment, &mut buffer)?;
+            if segment.sent.map(|sent| sent.at) > before && headroom.is_used_up() {
+                return Ok(());
+            }
         }
     }
 

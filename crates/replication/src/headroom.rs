@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::limits::{HEADROOM_LOOK, OVERLAP_ASIDE_FROM, OVERLAP_BACK_UNDER, OVERLAP_WRITES_MIN};
+use crate::limits;
 
 /// The time that all the host's processors have spent, in clock ticks.
 #[derive(Debug, Clone, Copy, Default)]
@@ -38,8 +38,8 @@ impl Ticks {
 
 /// Whether the overlap loses with so many writes to the WAL within this time.
 fn loses(busy_percent: u64, writes: u32, time: Duration) -> bool {
-    busy_percent >= OVERLAP_ASIDE_FROM
-        && f64::from(writes) >= OVERLAP_WRITES_MIN * time.as_secs_f64()
+    busy_percent >= limits::OVERLAP_ASIDE_FROM
+        && f64::from(writes) >= limits::OVERLAP_WRITES_MIN * time.as_secs_f64()
 }
 
 /// Watches the host while PostgreSQL writes WAL.
@@ -58,10 +58,14 @@ impl Headroom {
     pub(crate) fn is_used_up(&mut self) -> bool {
         self.writes += 1;
         let time = self.since.elapsed();
-        if time < HEADROOM_LOOK {
+        if time < limits::HEADROOM_LOOK || self.writes < limits::HEADROOM_WRITES {
             return false;
         }
         let earlier = std::mem::replace(self, Self::new());
+        #[cfg(feature = "sabotage")]
+        if crate::sabotage::is("headroom") {
+            return false;
+        }
         loses(self.ticks.busy_percent_since(earlier.ticks), earlier.writes, time)
     }
 
@@ -69,10 +73,31 @@ impl Headroom {
     pub(crate) async fn regained() {
         loop {
             let earlier = Ticks::read();
-            tokio::time::sleep(HEADROOM_LOOK).await;
-            if Ticks::read().busy_percent_since(earlier) < OVERLAP_BACK_UNDER {
+            tokio::time::sleep(limits::HEADROOM_LOOK).await;
+            if Ticks::read().busy_percent_since(earlier) < limits::OVERLAP_BACK_UNDER {
                 return;
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_for_a_disk_and_work_of_low_priority_count_as_idle() {
+        let earlier = Ticks::parse("cpu  100 100 100 100 100 0 0 0 7 7\ncpu0 1 1 1 1");
+        let later = Ticks::parse("cpu  140 110 120 110 110 0 5 5 9 9\ncpu0 2 2 2 2");
+        assert_eq!(later.busy_percent_since(earlier), 70);
+        assert_eq!(Ticks::parse("").busy_percent_since(earlier), 0);
+    }
+
+    #[test]
+    fn only_many_commits_on_a_busy_host_lose() {
+        let second = Duration::from_secs(1);
+        assert!(loses(95, 200, second));
+        assert!(!loses(75, 200, second));
+        assert!(!loses(100, 200, 20 * second));
     }
 }

@@ -80,12 +80,14 @@ pub const EARLY_BEHIND_MAX: u64 = 128 * 1024;
 /// The time over which the host's idle share is measured. The kernel counts it in hundredths of a
 /// second.
 pub const HEADROOM_LOOK: Duration = Duration::from_millis(200);
+/// A measurement also lasts for so many writes to the WAL, because a short burst is no load.
+pub const HEADROOM_WRITES: u32 = 64;
 /// The overlapped flush steps aside if the host is busy for so many per cent of its time.
-pub const OVERLAP_ASIDE_FROM: u64 = 90;
+pub const OVERLAP_ASIDE_FROM: u64 = 88;
 /// It returns below this share, which leaves room for its own work.
-pub const OVERLAP_BACK_UNDER: u64 = 75;
+pub const OVERLAP_BACK_UNDER: u64 = 78;
 /// With fewer writes to the WAL in a second, it costs too little to step aside.
-pub const OVERLAP_WRITES_MIN: f64 = 100.0;
+pub const OVERLAP_WRITES_MIN: f64 = 50.0;
 /// How long WAL for a standby's PostgreSQL gathers while commits need only its tail.
 pub const STREAM_PAUSE: Duration = Duration::from_millis(10);
 /// No pause follows this much WAL: a longer batch would gain nothing.

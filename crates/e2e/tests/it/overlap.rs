@@ -270,15 +270,44 @@ fn a_node_with_other_bytes_than_the_new_writer_is_copied_again() -> Result<()> {
     Ok(())
 }
 
-/// PostgreSQL tears these records by itself. Whether it does so within the time is up to the host.
 #[test]
 #[ignore = "long, alone"]
+fn the_overlap_steps_aside_on_a_saturated_host_and_returns() -> Result<()> {
+    let mut it = Overlapped::start(Cluster::of(3).without_cables())?;
+    let writer = it.cluster.node(&it.writer)?;
+    let deadline = Instant::now() + limits::RECOVER;
+    let is_aside = || writer.log().contains("the overlapped flush steps aside");
+    let goes_on = || Instant::now() < deadline && !is_aside();
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism()?.get() {
+            scope.spawn(|| while goes_on() {});
+        }
+        while goes_on() {
+            it.session.simple(&insert(0, ""))?.ok()?;
+        }
+        anyhow::Ok(())
+    })?;
+    ensure!(is_aside(), "the overlap went on");
+    let standby = it.cluster.node(&it.cluster.others(&it.writer)[0])?;
+    let tail = standby.data_dir().join("pg_wal/quorate-tail");
+    let deadline = Instant::now() + limits::RECOVER;
+    while !String::from_utf8_lossy(&std::fs::read(&tail)?).contains("early again") {
+        ensure!(Instant::now() < deadline, "the overlap did not return");
+        std::thread::sleep(Duration::from_secs(1));
+        it.session.simple("INSERT INTO t VALUES (0, 'early again')")?.ok()?;
+    }
+    check::copies_equal(&it.cluster)
+}
+
+/// PostgreSQL tears these records by itself. Whether it does so within the time is up to the host.
+#[test]
+#[ignore = "long, alone, sabotage"]
 fn records_that_postgresql_tears_never_reach_a_standby() -> Result<()> {
     const LOAD: Duration = Duration::from_secs(20);
     const CLIENTS: usize = 16;
     let scenario =
         Scenario::new("clients write records whose checksums also fit their torn versions");
-    let it = Overlapped::start(Cluster::of(3).without_cables())?;
+    let it = Overlapped::start(sabotaged("headroom")?.without_cables())?;
     let (gateway, login) = (it.cluster.node(&it.writer)?.gateway(), it.cluster.login());
     let payload = format!("decode(repeat('{UNNOTICED}' || repeat('00', 27), 16), 'hex')");
     let tearable =

@@ -86,6 +86,8 @@ pub(crate) fn run(Options { common, flush_ms, ways }: &Options) -> Result<()> {
     let programs = Flushes::wrap(&real)?;
     let mut options = super::Options { replicas: 2, ..common.clone() };
     options.base.get_or_insert_with(std::env::temp_dir);
+    // As in a new cluster, and in the stack: the rig would let replicas answer reads.
+    options.set.insert(0, "gateway.consistency=\"strong\"".to_owned());
     options.build.bin_dir = Some(programs.bin_dir());
     let ways = if ways.is_empty() { Way::value_variants() } else { ways };
     let _flat = flat::Group::enter();

@@ -1,6 +1,7 @@
 //! Groups a client's messages, up to the one that asks for an answer. The gateway examines a group
 //! before it passes anything on, because one server serves all of it.
 
+use std::ffi::CStr;
 use std::rc::Rc;
 
 use quorate_wire::Error;
@@ -161,8 +162,10 @@ pub(crate) fn parse<'a>(
     const WHAT: &str = "a Parse message";
     let mut rest = body;
     let name = take_cstr(&mut rest, WHAT)?;
-    let text = take_cstr(&mut rest, WHAT)?;
-    Ok((name, intern(client, statements, (text, rest))))
+    // This search takes a word at a time, which pays for a text but not for a name.
+    let text = CStr::from_bytes_until_nul(rest).map_err(|_| Error::Truncated { what: WHAT })?;
+    let types = &rest[text.count_bytes() + 1..];
+    Ok((name, intern(client, statements, (text.to_bytes(), types))))
 }
 
 /// The shared statement for this text and these types, under the client's present settings.

@@ -64,7 +64,7 @@ impl<S: Source> Reader<S> {
 
     /// Whether something may be there to read, as far as is known.
     pub(crate) fn is_readable(&self) -> bool {
-        self.source.try_read(|_| Ok(())).is_ok()
+        self.source.try_read(|_| Ok(())).map_err(forget_would_block).is_ok()
     }
 
     /// The same; if not, wakes the task when something arrives.
@@ -109,8 +109,7 @@ impl<S: Source> Reader<S> {
     /// socket as empty, which saves the next read.
     fn recv(&self, into: &mut [u8]) -> Option<io::Result<usize>> {
         let mut got = None;
-        // Its result is in `got`.
-        let _ = self.source.try_read(|socket| {
+        let tried = self.source.try_read(|socket| {
             self.follower.set(0);
             let over = match rustix::net::recv(socket, &mut *into, RecvFlags::empty()) {
                 Ok((_, n)) => {
@@ -125,8 +124,14 @@ impl<S: Source> Reader<S> {
             };
             if over { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
         });
+        tried.unwrap_or_else(forget_would_block);
         got
     }
+}
+
+/// That error owns no memory, and its destructor would cost a select 2 % of its instructions.
+fn forget_would_block(error: io::Error) {
+    std::mem::forget(error);
 }
 
 /// Writes what fits.

@@ -6,7 +6,6 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_core::authority::{Authority, Phase};
-use quorate_core::document::Level;
 use quorate_core::gateway::SynchronousCommit;
 use quorate_core::node::{Data, Feed, Job, Server};
 use quorate_core::report::{self, Report};
@@ -123,10 +122,8 @@ impl Target for Follow {
 
     fn awaits_writes(&self) -> bool {
         let state = Arc::clone(&self.database.states().borrow());
-        state.documents.back().is_none_or(|it| {
-            it.document.level == Level::Received
-                || it.document.gateway.synchronous_commit_floor < SynchronousCommit::On
-        })
+        let floor = state.documents.back().map(|it| it.document.synchronous_commit_floor());
+        floor.is_none_or(|floor| floor < SynchronousCommit::On)
     }
 
     fn open(&self) -> BoxFuture<'_, io::Result<BoxStream>> {

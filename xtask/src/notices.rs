@@ -13,7 +13,7 @@ use crate::setup::{command, machine, root};
 
 const HEADER: &str = "\
 Quorate is built with Rust's standard library (MIT OR Apache-2.0, by the Rust Project Developers)
-and the libraries below. Their sources are on crates.io. The licence files that come with them
+and the libraries below. Each is a published Rust crate. The licence files that come with them
 follow the list.\n\n";
 /// How the names of licence files begin.
 const NAMES: [&str; 6] = ["copying", "copyright", "licence", "license", "notice", "unlicense"];

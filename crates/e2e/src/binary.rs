@@ -1,6 +1,6 @@
 //! Finds the `quorate` binary and runs its commands.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::Ipv4Addr;
@@ -160,12 +160,15 @@ impl Binary {
         output(&mut command).map(drop)
     }
 
-    /// Starts a node in the foreground, in its own process group. `log` receives its output.
+    /// Starts a node in the foreground. `log` receives its output.
+    ///
+    /// The node gets a session of its own, as a service does. Linux may share processors equally
+    /// among sessions, and each of PostgreSQL's processes has one: in the test's session, all nodes
+    /// together would get as much time as one backend.
     pub fn run(&self, dir: &Path, log: &Path, env: &[(String, String)]) -> Result<Child> {
-        use std::os::unix::process::CommandExt;
         let log = File::options().create(true).append(true).open(log)?;
-        let mut command = self.command("run");
-        command.arg("--dir").arg(dir).current_dir(dir).process_group(0);
+        let mut command = self.command_through(&["setsid"], "run");
+        command.arg("--dir").arg(dir).current_dir(dir);
         command.envs(env.iter().map(|(k, v)| (k, v)));
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         command.spawn().with_context(|| format!("cannot run {}", self.path.display()))
@@ -184,11 +187,18 @@ impl Binary {
     }
 
     fn command(&self, subcommand: impl AsRef<OsStr>) -> Command {
-        let mut command = Command::new(&self.path);
+        self.command_through(&[], subcommand)
+    }
+
+    /// `launcher` is a command that replaces itself by the one after it.
+    fn command_through(&self, launcher: &[&str], subcommand: impl AsRef<OsStr>) -> Command {
+        let mut words: Vec<OsString> = launcher.iter().map(OsString::from).collect();
         if let Some(namespace) = &self.namespace {
-            command = Command::new("nsenter");
-            command.arg(format!("--net={}", namespace.file.display())).arg(&self.path);
+            words.extend(["nsenter".into(), format!("--net={}", namespace.file.display()).into()]);
         }
+        words.push(self.path.clone().into());
+        let mut command = Command::new(&words[0]);
+        command.args(&words[1..]);
         command.arg(subcommand).env_remove("QUORATE_SABOTAGE").stdin(Stdio::null());
         // Many nodes share the host. Released programs ignore the variable.
         let small = std::env::var_os("QUORATE_SMALL").unwrap_or_else(|| "true".into());

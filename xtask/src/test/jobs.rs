@@ -9,6 +9,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
+/// Starts a job in a session of its own, and kills it if the runner dies.
+///
+/// Linux may share processors equally among sessions, and each of PostgreSQL's processes has one. In
+/// the runner's session, all tests and the builds beside them would get as much time as one backend.
+const LAUNCHER: [&str; 4] = ["setsid", "setpriv", "--pdeathsig", "KILL"];
+
 /// A test program with its arguments.
 #[derive(Debug, Clone)]
 pub struct Job {
@@ -112,7 +118,8 @@ pub fn run(jobs: Vec<Job>, at_once: usize) -> Result<Vec<Ended>> {
 fn run_one(job: Job) -> Result<Ended> {
     let begun = Instant::now();
     let (mut reader, writer) = std::io::pipe()?;
-    let mut command = Command::new(&job.program);
+    let mut command = Command::new(LAUNCHER[0]);
+    command.args(&LAUNCHER[1..]).arg(&job.program);
     command.args(&job.args).current_dir(&job.dir).stdin(Stdio::null());
     command.envs(job.env.iter().map(|(k, v)| (k, v)));
     command.env("QUORATE_E2E_LOGS", &job.logs);

@@ -6,6 +6,7 @@
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
@@ -32,7 +33,7 @@ mod tests;
 /// The page that gets the table of results.
 const PROOF: &str = "docs/concepts/proof.md";
 /// This program, even after cargo has replaced its file.
-const XTASK: &str = "/proc/self/exe";
+static XTASK: LazyLock<String> = LazyLock::new(|| format!("/proc/{}/exe", std::process::id()));
 
 /// Options of `cargo xtask release-check`.
 #[derive(Debug, Default, Args)]
@@ -57,6 +58,10 @@ pub struct ReleaseCheck {
     /// Also run the chosen tests that have passed with another commit.
     #[arg(long)]
     again: bool,
+    /// Give the end-to-end tests and the drivers an optimized build. It takes longer to build, and
+    /// they run faster.
+    #[arg(long)]
+    release: bool,
     /// End-to-end tests that run at once. The default suits two cores.
     #[arg(long, default_value_t = CLUSTERS as u8, value_parser = value_parser!(u8).range(1..=30))]
     clusters: u8,
@@ -110,13 +115,14 @@ pub fn release_check(options: &ReleaseCheck) -> Result<()> {
     ensure!(has_any, "these options choose no test: check --only, --except and --postgres");
 
     let templates = Templates::new()?;
-    let program = std::path::absolute(setup::debug_program()?)?;
+    let program = if options.release { setup::build(true)? } else { setup::debug_program()? };
+    let program = std::path::absolute(program)?;
     let mut host = Host::new(&program, &templates, options.psycopg.clone());
     let schedule = Schedule {
         deadline,
         clusters: options.clusters.into(),
         silence_min: schedule::SILENCE_MIN,
-        supervisor: &[XTASK, "supervise", "--"],
+        supervisor: vec![&XTASK, "supervise", "--"],
         logs: dir.join(format!("failures/{}", UNIX_EPOCH.elapsed()?.as_secs())),
     };
     let due = options.due(&cases, &journal);

@@ -93,7 +93,7 @@ impl Host {
 }
 
 fn xtask(args: &[&str]) -> Vec<String> {
-    [XTASK].iter().chain(args).map(|&word| word.to_owned()).collect()
+    [XTASK.as_str()].iter().chain(args).map(|&word| word.to_owned()).collect()
 }
 
 /// The page's limits on durations are for optimized builds.

@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -58,8 +57,10 @@ impl<'a> Process<'a> {
         fs::create_dir_all(&logs)?;
         let file = logs.join("output.txt");
         let writer = File::create(&file)?;
-        let mut command = Command::new(supervisor[0]);
-        command.args(&supervisor[1..]).args(&batch.launch.words);
+        // In a session of its own, the supervisor survives Ctrl-C to stop the servers, and the test
+        // has its own share of the processors.
+        let mut command = Command::new("setsid");
+        command.args(supervisor).args(&batch.launch.words);
         if let Some(test) = batch.cases[0].test() {
             // The gateway's tests mostly wait for servers.
             let threads = if test.suite.name == "gateway::it" { "3" } else { "2" };
@@ -72,8 +73,7 @@ impl<'a> Process<'a> {
         }
         command.envs(batch.launch.variables.iter().cloned()).env("QUORATE_E2E_LOGS", &logs);
         command.stdin(Stdio::piped()).stdout(writer.try_clone()?).stderr(writer);
-        // The supervisor must survive Ctrl-C, to stop the servers.
-        let supervisor = command.process_group(0).spawn();
+        let supervisor = command.spawn();
         Ok(Self {
             supervisor: supervisor.with_context(|| format!("cannot start {}", batch.name))?,
             open: batch.cases.clone(),

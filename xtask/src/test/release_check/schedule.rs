@@ -28,7 +28,7 @@ pub struct Schedule {
     pub clusters: usize,
     pub silence_min: Duration,
     /// The command that runs a process, and ends it when its own input closes.
-    pub supervisor: &'static [&'static str],
+    pub supervisor: Vec<&'static str>,
     /// Gets a directory for each process with a failure.
     pub logs: PathBuf,
 }
@@ -96,7 +96,7 @@ impl Schedule {
                     batch.launch.variables.push(("QUORATE_E2E_PLACE", place.to_string()));
                     let name = batch.name.replace("::", "-").replace(' ', "-");
                     let logs = self.logs.join(format!("{name}-{number}"));
-                    *slot = Some(Process::start(batch, self.supervisor, logs)?);
+                    *slot = Some(Process::start(batch, &self.supervisor, logs)?);
                 }
             }
             if slots.iter().all(Option::is_none) || !self.has_time(Duration::ZERO) {

@@ -32,7 +32,7 @@ impl Trial {
             deadline: None,
             clusters: 1,
             silence_min: schedule::SILENCE_MIN,
-            supervisor: &["env"],
+            supervisor: vec!["env"],
             logs: dir.join("logs"),
         };
         Self {

@@ -90,5 +90,7 @@ fn without_libfuzzer(command: &str) -> Result<()> {
     let manifest = root()?.join("tools/fuzz/Cargo.toml").display().to_string();
     let to = target()?.display().to_string();
     let places = ["--locked", "--manifest-path", &manifest, "--target-dir", &to];
-    run(&[&["cargo", command, "--lib", "--no-default-features"], &places[..]].concat(), &[])
+    let words = [&["cargo", command, "--lib", "--no-default-features"], &places[..]].concat();
+    // The targets count the memory of the whole process.
+    run(&words, &[("RUST_TEST_THREADS", "1")])
 }

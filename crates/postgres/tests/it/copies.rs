@@ -41,6 +41,13 @@ pub(crate) async fn wait_flushed(b: &Node, lsn: Lsn) {
     until("the standby to have it all", reached).await;
 }
 
+/// Checks the end of a frozen standby's WAL. The writer may have flushed WAL of its own, such as hint
+/// bits, between `awaited` and the freeze.
+async fn assert_received(end: Lsn, awaited: Lsn, writer: &Node) {
+    let sent = awaited..=writer.admin.current_flush_lsn().await.unwrap();
+    assert!(sent.contains(&end), "{end} is outside {sent:?}");
+}
+
 /// After a freeze a standby receives nothing more, and its position is the end of the flushed WAL.
 /// Then it takes over. The old writer, which has more WAL, is rewound to follow it.
 #[tokio::test(flavor = "multi_thread")]
@@ -67,7 +74,8 @@ async fn clone_stream_freeze_take_over_rewind() {
     report("freeze (walreceiver gone)", begin);
     let position = b.position().await;
     report("freeze and position", begin);
-    assert_eq!((position.tli, position.lsn), (TimelineId(7), flushed));
+    assert_eq!(position.tli, TimelineId(7));
+    assert_received(position.lsn, flushed, &a).await;
     assert_eq!(position.forks.len(), 1);
     a.sql("INSERT INTO t VALUES (-1)").await;
     assert_eq!(b.position().await, position);
@@ -104,7 +112,8 @@ async fn clone_stream_freeze_take_over_rewind() {
     a.cut();
     a.admin.terminate_walreceiver(SOON).await.unwrap();
     let position = a.position().await;
-    assert_eq!((position.tli, position.lsn), (TimelineId(9), flushed));
+    assert_eq!(position.tli, TimelineId(9));
+    assert_received(position.lsn, flushed, &b).await;
     assert_eq!(position.forks.len(), 2);
     assert_eq!(a.sql("SELECT min(i) FROM t").await, "-2");
     assert_eq!(a.sql("SELECT count(*) FROM t WHERE i = -1").await, "0");
@@ -135,7 +144,8 @@ async fn a_standby_follows_to_a_later_timeline_and_the_old_writer_rejoins() {
     a.cut();
     a.admin.terminate_walreceiver(SOON).await.unwrap();
     let position = a.position().await;
-    assert_eq!((position.tli, position.lsn), (TimelineId(12), flushed));
+    assert_eq!(position.tli, TimelineId(12));
+    assert_received(position.lsn, flushed, &b).await;
     // A rewind of a directory that did not diverge reports this and changes nothing.
     b.admin.checkpoint().await.unwrap();
     a.admin.checkpoint().await.unwrap();

@@ -216,7 +216,8 @@ fn old_backups_are_removed() -> Result<()> {
     write(&cluster, PRECIOUS)?;
     let mut records = Vec::new();
     for _ in 0..3 {
-        let taken = cluster.command_until_done("n1", &["backup"])?;
+        // An incremental backup would keep the one before it.
+        let taken = cluster.command_until_done("n1", &["backup", "--full"])?;
         records.push(folder(&dir, &taken)?.join("backup.json"));
     }
     cluster.command("n1", &["backup", "keep", &name(&records[0]), "--because", "not yet"])?;

@@ -137,10 +137,12 @@ fn a_check_restores_the_schema_and_refreshes_its_views() -> Result<()> {
         "CREATE FUNCTION note() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END';
          CREATE EVENT TRIGGER audit ON sql_drop EXECUTE FUNCTION note();
          CREATE FOREIGN DATA WRAPPER files; CREATE TABLE t (id int PRIMARY KEY);
-         CREATE FUNCTION total() RETURNS bigint LANGUAGE plpgsql
+         CREATE FUNCTION total() RETURNS bigint LANGUAGE plpgsql SET search_path = public
              AS $$DECLARE n bigint; BEGIN EXECUTE 'SELECT count(*) FROM ' || 't' INTO n; RETURN n; END$$;
          CREATE MATERIALIZED VIEW totals AS SELECT total(); INSERT INTO t VALUES (1);
          CREATE MATERIALIZED VIEW shares AS SELECT 1 / count(*) AS share FROM t",
+        // Only now, because PostgreSQL 17 and later would not have filled the view.
+        "ALTER FUNCTION total RESET search_path",
         "ALTER EVENT TRIGGER audit OWNER TO admin; ALTER FOREIGN DATA WRAPPER files OWNER TO admin",
     ])?;
     let start = ["copy", "start", "--from", &conninfo(&old, "postgres"), "--check"];

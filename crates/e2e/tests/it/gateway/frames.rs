@@ -132,7 +132,11 @@ const SEQUENCES: &[(&str, &[&str])] = &[
         "a burst whose middle fails",
         &["P |begin / B / E / S / P |select 1/0 / B / E / S / P |commit / B / E / S #3"],
     ),
-    ("a query before the Sync", &["P |select 1 / B / E / Q select 2 / S #2", "Q select 3 #1"]),
+    (
+        // Without the second Parse, PostgreSQL 18 itself fails with "unexpected state STARTED".
+        "a query before the Sync",
+        &["P |select 1 / B / E / Q select 2 / P |select 4 / S #2", "Q select 3 #1"],
+    ),
     (
         "a read-only block by Execute",
         &["P |begin read only / B / E / S #1", "P |select 1 / B / E / S #1", "Q commit #1"],

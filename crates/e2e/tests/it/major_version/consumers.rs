@@ -23,6 +23,16 @@ fn under_load(cluster: &Cluster, step: &[&str]) -> Result<()> {
     Ok(())
 }
 
+/// A stream's slot stays active for a moment after its consumer has left.
+fn wait_unread(cluster: &Cluster, stream: &str) -> Result<()> {
+    let socket = cluster.node("n1")?.socket_dir();
+    let is_read =
+        format!("SELECT bool_or(active) FROM pg_replication_slots WHERE slot_name ~ '{stream}'");
+    cluster.wait_until(limits::RECOVER, "the stream has no consumer", || {
+        (local::one(&socket, &is_read).ok()? == "f").then_some(())
+    })
+}
+
 fn has_no_slot_in_a_spare(cluster: &Cluster) -> Result<()> {
     cluster.wait_until(limits::REJOIN, "the spares have no slots", || {
         let slots = |node: &quorate_e2e::cluster::Node| {
@@ -53,6 +63,7 @@ fn consumers_and_a_subscription_continue_there_and_back() -> Result<()> {
         "n1",
         &["stream", "read", "search", "--no-follow", "--output", &file.to_string_lossy()],
     )?;
+    wait_unread(&cluster, "search")?;
     cluster.refuses(
         "n1",
         &["upgrade", "switch"],
@@ -102,6 +113,7 @@ fn the_simple_way_takes_them_along_too() -> Result<()> {
     create_stream(&cluster, "nightly", "workload")?;
     let once = ["stream", "read", "nightly", "--no-follow", "--output", &nightly.to_string_lossy()];
     cluster.command("n1", &once)?;
+    wait_unread(&cluster, "nightly")?;
     let simple = ["upgrade", "switch", "--simple", "18"];
     cluster.refuses("n1", &simple, &["stream nightly cannot continue"])?;
     under_load(&cluster, &["switch", "--simple", "18", "--accept-gaps"])?;

@@ -21,6 +21,8 @@ const ARCHIVE_WAIT: Duration = Duration::from_secs(10);
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostNeeds {
+    /// PostgreSQL's major version. `None` after a major upgrade: each node then looks for it itself.
+    major: Option<u32>,
     collations: BTreeSet<Collation>,
     libraries: BTreeSet<String>,
     library_path: Option<String>,
@@ -34,7 +36,9 @@ impl HostNeeds {
         let state = node.parts.consensus.state();
         let mut document = state.document();
         let archive = document.archive.to.filter(|_| state.lead.leads());
+        let database = node.parts.database.as_ref().filter(|_| state.authority.version.is_none());
         Self {
+            major: database.map(|database| database.options.install.major()),
             collations: needs.collations.into_iter().take(NEEDS_MAX).collect(),
             libraries: needs.libraries.into_iter().take(NEEDS_MAX).collect(),
             library_path: document.postgresql.remove("dynamic_library_path"),
@@ -49,10 +53,11 @@ impl HostNeeds {
         }
         let me = config.file.name;
         let words = |defect: Defect| format!("{}. {}", defect.sentence(me), defect.remedy(me));
-        let mut all = match self.try_programs(config).await {
-            Ok(defects) => defects.into_iter().map(words).collect(),
-            Err(error) => vec![format!("cannot check collations and libraries now: {error:#}")],
-        };
+        let mut all = Vec::from_iter(self.other_version(config));
+        match self.try_programs(config).await {
+            Ok(defects) => all.extend(defects.into_iter().map(words)),
+            Err(error) => all.push(format!("cannot check collations and libraries now: {error:#}")),
+        }
         let Some((to, folder)) = &self.archive else { return all };
         match location(to) {
             Ok(Location::Directory(path)) => {
@@ -63,6 +68,21 @@ impl HostNeeds {
             Ok(Location::Bucket(_)) | Err(_) => {}
         }
         all
+    }
+
+    fn other_version(&self, config: &Config) -> Option<String> {
+        let major = self.major?;
+        let install = crate::database::server_options(config).ok()?.install;
+        (install.major() != major).then(|| {
+            format!(
+                "the cluster runs PostgreSQL {major}, but {} would use version {} in {}, and then \
+                 hold no copy of the data. Before you start it, install version {major}, and name \
+                 its programs as `bin` under [postgres] in quorate.toml",
+                config.file.name,
+                install.version(),
+                install.bin_dir().display()
+            )
+        })
     }
 
     async fn try_programs(&self, config: &Config) -> anyhow::Result<Vec<Defect>> {

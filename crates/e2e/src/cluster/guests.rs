@@ -55,7 +55,8 @@ impl Cluster {
     ) -> Result<()> {
         let address = format!("127.0.0.1:{}", self.node(through)?.ports.link);
         let ports = Ports { link: free_port()?, gateway: free_port()?, web: free_port()? };
-        let words: Vec<&str> = ["--advertise", host].iter().chain(options).copied().collect();
+        let bin = postgres::bin_dir()?.display().to_string();
+        let words = [&["--advertise", host, "--postgres-bin", &bin], options].concat();
         self.binary.join_with(&address, token, &self.guest_dir(name), name, ports, &words)
     }
 

@@ -9,7 +9,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::cable::Affected;
 use quorate_e2e::workload::sql_through;
-use quorate_e2e::{Cluster, Scenario, limits, local};
+use quorate_e2e::{Cluster, Scenario, limits, local, needs};
 
 use crate::backups::{archive, now, restore, write};
 use crate::common::ask;
@@ -77,14 +77,30 @@ fn value(cluster: &Cluster, node: &str, sql: &str) -> Result<String> {
 
 /// The warnings of `join` on such a host.
 fn join(cluster: &Cluster, name: &str, host: Host) -> Result<String> {
-    let dir = cluster.guest_dir(name);
-    equip(cluster, &dir, host)?;
+    equip(cluster, &cluster.guest_dir(name), host)?;
+    join_with_programs(cluster, name, &quorate_e2e::postgres::bin_dir()?)
+}
+
+fn join_with_programs(cluster: &Cluster, name: &str, bin: &Path) -> Result<String> {
     let (link, token) = (cluster.node("n1")?.link().to_string(), cluster.token("n1")?);
     let own = format!("127.0.0.1:{}", quorate_e2e::cluster::free_port()?);
     let args =
         format!("join {link} --name {name} --advertise 127.0.0.1 --link {own} --token {token}");
-    let args: Vec<_> = args.split(' ').collect();
-    Ok(cluster.binary().json(&dir, &args)?["warnings"].to_string())
+    let bin = bin.to_string_lossy();
+    let args: Vec<_> = args.split(' ').chain(["--postgres-bin", &bin]).collect();
+    Ok(cluster.binary().json(&cluster.guest_dir(name), &args)?["warnings"].to_string())
+}
+
+#[test]
+#[ignore = "long, pg18, pg-old"]
+fn a_join_warns_of_another_major_version() -> Result<()> {
+    let _scenario = Scenario::new("one host has the cluster's PostgreSQL, and one an older one");
+    let cluster = Cluster::of(1).postgres_bin("n1", &needs::pg18()?).start()?;
+    let same = join_with_programs(&cluster, "n2", &needs::pg18()?)?;
+    ensure!(same == "[]", "{same}");
+    let older = join_with_programs(&cluster, "n3", &needs::pg_old()?)?;
+    ensure!(older.contains("runs PostgreSQL 18, but n3 would use version 1"), "{older}");
+    Ok(())
 }
 
 #[test]
@@ -175,6 +191,8 @@ fn a_missing_locale_is_found_by_join_and_by_the_standby() -> Result<()> {
     let sql =
         "CREATE EXTENSION cube; UPDATE pg_proc SET probin = 'absent' WHERE proname = 'cube_dim'";
     write(&cluster, sql)?;
+    // First, because a node that has never run may not support an archive.
+    archive(&cluster, "")?;
     let said = join(&cluster, "n4", Host::WithoutLocale)?;
     ensure!(said.contains("cannot open locale xx_XX") && said.contains("library absent"), "{said}");
     ensure!(!said.contains("cube"), "{said}");
@@ -185,7 +203,6 @@ fn a_missing_locale_is_found_by_join_and_by_the_standby() -> Result<()> {
         (said.contains("database shop") && said.contains("it's")).then_some(said)
     })?);
     cluster.refuses("n2", &["switchover", "--to", "n3"], &["cannot open"])?;
-    archive(&cluster, "")?;
     cluster.command("n1", &["backup"])?;
     let words = ["cannot open database shop", "--allow-unfit", "data is unchanged"];
     cluster.refuses("n3", &["restore", "--replace", "--yes"], &words)

@@ -24,7 +24,8 @@ const DRIVERS: Duration = MINUTE.saturating_mul(5);
 /// A group takes further modules until its tests reach this duration. Smaller groups would leave
 /// processors idle, because each group waits for its slowest test.
 const GROUP: Duration = MINUTE.saturating_mul(3);
-/// The number of clusters that long tests run at once.
+/// The number of clusters that run at once. With too many, nodes get too little processor time, and
+/// fail over.
 pub const CLUSTERS: usize = 3;
 
 /// Which tests are wanted.

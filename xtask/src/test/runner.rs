@@ -15,21 +15,18 @@ use super::{e2e, plan, rerun};
 /// The test program that takes longest. Its tests mostly wait for servers.
 const LONGEST: &str = "gateway::it";
 
-/// How much runs at the same time.
+/// How many of the tests without clusters run at the same time.
 pub struct Load {
     /// Test programs.
     suites: usize,
     /// Tests within [`LONGEST`], and within any other program.
     tests: [&'static str; 2],
-    /// Clusters of end-to-end tests. With too many, nodes get too little processor time, and fail
-    /// over.
-    clusters: usize,
 }
 
 /// Keeps two processors busy.
-pub const QUICK: Load = Load { suites: 2, tests: ["4", "2"], clusters: 4 };
+pub const QUICK: Load = Load { suites: 2, tests: ["4", "2"] };
 /// Fewer failures because the machine is too slow.
-pub const CALM: Load = Load { suites: 1, tests: ["2", "2"], clusters: plan::CLUSTERS };
+pub const CALM: Load = Load { suites: 1, tests: ["2", "2"] };
 
 pub struct Runner {
     pub results: Results,
@@ -57,7 +54,7 @@ impl Runner {
         let failed_before = self.results.failed.len();
         let tests: Vec<_> = tests.iter().filter(|test| self.admit(test)).cloned().collect();
         let ended = if tests.iter().any(Test::is_end_to_end) {
-            self.end_to_end(&tests, load)?
+            self.end_to_end(&tests)?
         } else {
             self.units(&tests, load)?
         };
@@ -94,14 +91,14 @@ impl Runner {
         self.run_jobs(jobs, load.suites)
     }
 
-    fn end_to_end(&mut self, tests: &[Test], load: &Load) -> Result<Vec<Ended>> {
+    fn end_to_end(&mut self, tests: &[Test]) -> Result<Vec<Ended>> {
         let mut jobs = Vec::new();
         for (place, (name, tests)) in e2e::processes(tests).into_iter().enumerate() {
             let job = self.job(name, &tests, "2")?;
             jobs.push(job.env(&[("QUORATE_E2E_PLACE", place.to_string())]));
         }
         let is_alone = tests.iter().any(|test| test.mark.is_alone);
-        self.run_jobs(jobs, if is_alone { 1 } else { load.clusters })
+        self.run_jobs(jobs, if is_alone { 1 } else { plan::CLUSTERS })
     }
 
     /// The job for admitted tests of one program.

@@ -98,8 +98,11 @@ fn a_small_database_with_much_wal_is_copied_instead() -> Result<()> {
     let cluster = Cluster::of(3).start()?;
     let old = cluster.wait_writer()?;
     let fill = "SELECT count(pg_logical_emit_message(true, 'x', repeat('x', 1000000))) \
-                FROM generate_series(1, 200)";
-    quorate_e2e::workload::sql_through(cluster.login(), cluster.node(&old)?.gateway(), fill)?;
+                FROM generate_series(1, 20)";
+    // In parts, each of which ends within the harness's limit on a busy host.
+    for _ in 0..10 {
+        quorate_e2e::workload::sql_through(cluster.login(), cluster.node(&old)?.gateway(), fill)?;
+    }
     cluster.wait_healthy()?;
     let others = cluster.others(&old);
     let workload = cluster.workload(patient(), &[&others[0], &others[1]]);

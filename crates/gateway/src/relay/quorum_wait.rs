@@ -82,7 +82,7 @@ impl QuorumWait {
             !is_single || script.first != Verb::Select && script.because != Why::Transaction;
         if script.sets_unseen
             || script.configures && contains(sql, commit_floor::NAME)
-            || catalog.lowers_commits && (runs_code || may_fire_triggers)
+            || catalog.lowers_commits && (runs_code || may_fire_triggers || catalog.hidden_writes)
         {
             self.may_be(Lowered::InTransaction);
         }
@@ -121,13 +121,12 @@ impl QuorumWait {
         if !may_commit || !transaction.may_change_data() || server.part == Part::Replica {
             return false;
         }
-        // Before a lone COMMIT, the gateway has asked whether the transaction has written.
-        let has_written = transaction.has_id().filter(|_| ending == Some(Ending::Commit));
+        // Before a lone COMMIT, the gateway has asked whether the transaction has written. Only a yes
+        // is final: the commit itself runs the query of a cursor `WITH HOLD`.
+        let has_written = transaction.id().is_some() && ending == Some(Ending::Commit);
         let Reasons { lowered, uses_sequence, hides_warnings } = self.reasons;
         let is_lowered = lowered != Lowered::Nowhere && !skips_copies(client);
-        is_lowered && has_written != Some(false)
-            || uses_sequence && has_written != Some(true)
-            || hides_warnings && worker.view().older_writer
+        is_lowered || uses_sequence && !has_written || hides_warnings && worker.view().older_writer
     }
 
     /// Waits until the stashed bytes of the server may leave. False if they never may.

@@ -3,7 +3,8 @@
 //! ```text
 //!   NotAsked ──query──▶ Asked ──a row with an ID──▶ Known
 //!      ▲                  │                           │
-//!      └──query dropped───┘◀─── the next transaction ─┘
+//!      └──query dropped,──┘◀─── the next transaction ─┘
+//!         or a statement
 //! ```
 
 /// How the query for the ID is sent.
@@ -44,6 +45,13 @@ pub(super) struct IdLookup {
 impl IdLookup {
     pub(super) fn after_write(&mut self) {
         self.is_outdated = true;
+    }
+
+    /// Any statement may hide a write, so an earlier answer without an ID no longer counts.
+    pub(super) fn after_statement(&mut self) {
+        if self.id == Id::Asked {
+            self.id = Id::NotAsked;
+        }
     }
 
     pub(super) fn after_query(&mut self, query: IdQuery) {

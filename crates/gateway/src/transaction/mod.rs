@@ -187,6 +187,9 @@ impl TransactionState {
         context: &Context<'_>,
     ) -> Vec<Request> {
         self.progress.after(script);
+        if !is_control(script) {
+            self.id.after_statement();
+        }
         if context.on_replica {
             self.replica.recording.add(script, sql);
             self.replica.is_unchecked |= ends_and_begins(script);
@@ -298,6 +301,7 @@ impl TransactionState {
             self.id.after_write();
         }
         if !has_bind || is_named {
+            self.id.after_statement();
             self.progress.runs_older_portal();
         }
     }
@@ -334,11 +338,6 @@ impl TransactionState {
 impl TransactionState {
     pub(crate) fn id(&self) -> Option<u64> {
         self.id.known()
-    }
-
-    /// Whether the transaction has an ID, and so has written. `None` while that is unknown.
-    pub(crate) fn has_id(&self) -> Option<bool> {
-        (self.id().is_some() || self.id.found_none()).then_some(self.id().is_some())
     }
 
     /// Whether a query for the ID should follow the statements sent so far.

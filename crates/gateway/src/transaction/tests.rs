@@ -191,6 +191,9 @@ fn the_id_is_queried_after_a_write_and_before_each_commit() {
     assert!(!read.wrote_nothing(), "the answer is outstanding");
     read.after_id_answer(None);
     assert!(read.wrote_nothing());
+    read.after_execute(false, true);
+    assert!(!read.wrote_nothing(), "the COMMIT was only prepared, and a portal has run since");
+    assert_eq!(query(&read, "COMMIT"), Some(IdQuery::InPipeline));
 
     let (mut wrote, _) = run("BEGIN | DELETE FROM t", WRITER);
     assert_eq!(query(&wrote, "SELECT 1"), Some(IdQuery::WithNext));

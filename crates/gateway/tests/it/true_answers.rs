@@ -12,6 +12,7 @@ in_both_modes! {
     an_error_waits_for_a_request
     an_ended_wait_holds_reads_and_notifications
     what_the_gateway_cannot_read_waits_for_a_quorum
+    a_write_after_the_query_for_the_id_waits_for_a_quorum
     ordinary_statements_wait_only_in_postgresql
     a_lowered_value_reaches_no_later_transaction
     the_token_leaves_the_protocol_as_it_was
@@ -132,12 +133,17 @@ async fn what_the_gateway_cannot_read_waits_for_a_quorum(mode: Mode) -> Result<(
         &long,
     ];
     let prepare = "PREPARE p AS SELECT set_config($1, 'off', true)";
+    let view = format!(
+        "CREATE FUNCTION g() RETURNS bigint LANGUAGE sql AS '{INSERT} RETURNING i'; \
+         CREATE VIEW v AS SELECT g()"
+    );
     let others = [
         vec![prepare, "BEGIN", "EXECUTE p('synchronous' || '_commit')", INSERT, "COMMIT"],
         vec!["SELECT nextval('s')"],
         vec!["SELECT number()"],
         vec!["BEGIN", "SELECT nextval('s')", "COMMIT"],
         vec![trigger, INSERT],
+        vec![&view, "SELECT * FROM v"],
     ];
     let blocks = lowering.map(|sql| vec!["BEGIN", sql, INSERT, "COMMIT"]);
     for (case, statements) in blocks.into_iter().chain(others).enumerate() {
@@ -157,6 +163,31 @@ async fn what_the_gateway_cannot_read_waits_for_a_quorum(mode: Mode) -> Result<(
     Ok(())
 }
 
+async fn a_write_after_the_query_for_the_id_waits_for_a_quorum(mode: Mode) -> Result<()> {
+    let (door, _) = with_table(mode).await?;
+    let functions = format!(
+        "CREATE FUNCTION writes() RETURNS int LANGUAGE plpgsql AS 'BEGIN {INSERT}; RETURN 1; END'; \
+         CREATE FUNCTION hides() RETURNS int STABLE LANGUAGE plpgsql AS 'BEGIN RETURN writes(); END'"
+    );
+    door.define(&functions).await?;
+    let lowers = "SELECT set_config('synchronous' || '_commit', 'off', true)";
+    let mut early = Vec::new();
+    for write in ["SELECT hides()", "DECLARE c CURSOR WITH HOLD FOR SELECT writes()"] {
+        let mut raw = door.raw().await?;
+        for sql in ["BEGIN", lowers, write] {
+            raw.ask(sql).await?.ok();
+        }
+        door.cluster.replicated.send_replace(Some(false));
+        if raw.ask("COMMIT").await?.code() != "08007" {
+            early.push(write);
+        }
+        door.cluster.replicated.send_replace(Some(true));
+    }
+    assert!(early.is_empty(), "acknowledged without a quorum: {early:?}");
+    assert_eq!(door.value(COUNT).await?, "2");
+    Ok(())
+}
+
 async fn ordinary_statements_wait_only_in_postgresql(mode: Mode) -> Result<()> {
     let (door, mut raw) = with_table(mode).await?;
     door.cluster.replicated.send_replace(Some(false));
@@ -164,7 +195,6 @@ async fn ordinary_statements_wait_only_in_postgresql(mode: Mode) -> Result<()> {
     for sql in ["SET client_min_messages = error", "INSERT INTO t VALUES (nextval('s'))"]
         .into_iter()
         .chain(["BEGIN", "SELECT nextval('s')", INSERT, "COMMIT"])
-        .chain(["BEGIN", computed, COUNT, "COMMIT"])
         .chain(["BEGIN", computed, INSERT, "ROLLBACK", "BEGIN"])
     {
         raw.ask(sql).await?.ok();

@@ -16,6 +16,8 @@ pub const START: Duration = Duration::from_secs(90);
 pub const RECOVER: Duration = Duration::from_secs(30);
 /// How long a node may take to be a full member again, a clone included.
 pub const REJOIN: Duration = Duration::from_secs(90);
+/// How long a region may take to apply another one's changes, on a busy host.
+pub const CONVERGE: Duration = Duration::from_secs(90);
 /// How long a command of the command line may take.
 pub const COMMAND: Duration = Duration::from_secs(180);
 /// How long the status page may take to answer.

@@ -272,7 +272,7 @@ impl Region {
             value.filter(|value| value == expected)
         };
         let waited =
-            self.cluster.wait_until(limits::RECOVER, &format!("{sql} is {expected:?}"), is_so);
+            self.cluster.wait_until(limits::CONVERGE, &format!("{sql} is {expected:?}"), is_so);
         waited.map(drop).with_context(|| {
             format!(
                 "{} has {:?}; its status is {:?}",

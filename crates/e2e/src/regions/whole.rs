@@ -67,8 +67,9 @@ impl Region {
 
     /// Runs SQL as one query under `quorate region migrate`.
     pub fn migrate(&self, sql: &str) -> Result<()> {
-        let output = self.migration(&[], r#"psql -Xqc "$SQL""#)?.env("SQL", sql).output();
-        let output = output.context("cannot run quorate")?;
+        let wait = crate::limits::CONVERGE.as_secs().to_string();
+        let mut command = self.migration(&["--wait", &wait], r#"psql -Xqc "$SQL""#)?;
+        let output = command.env("SQL", sql).output().context("cannot run quorate")?;
         ensure!(output.status.success(), "{sql}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{ClusterView, Memory, Verdict};
 use crate::because::{Because, list};
 use crate::document::{Document, Timing};
-use crate::limits::{COHORT_ABSENCE, COHORT_ENTRY_LAG, DEGRADE_AFTER};
+use crate::limits::{COHORT_ABSENCE, COHORT_ENTRY_LAG, DEGRADE_AFTER, RULES_OPEN_MAX};
 use crate::state::{Change, NodeKind};
 use crate::status::Doing;
 use crate::{Lsn, NodeId, Policy, Rule};
@@ -43,9 +43,7 @@ pub(super) fn next_rule(
         report.standbys.get(&n).is_some_and(|s| end.bytes_since(s.flushed) <= COHORT_ENTRY_LAG)
     };
     let copies = copies(view, memory, &document, writer, &attached);
-    // The writer completes an open change, unless the copies are gone: then another rule replaces
-    // it.
-    if authority.rules.len() > 1 && current.is_commit_set(&copies.present) {
+    if authority.rules.len() > 1 && !may_replace(current, authority.rules.len(), &copies) {
         return None;
     }
     let (cohort, policy) = wanted(view, memory, &document, writer, &copies)?;
@@ -56,6 +54,15 @@ pub(super) fn next_rule(
     let rule = Rule { generation: current.generation + 1, cohort, policy };
     let change = Change::OpenRule { term: authority.term, rule, because: because.clone() };
     Some(Verdict { change: Some(change), because })
+}
+
+/// Whether another rule may replace a change that the writer has not completed.
+///
+/// The change's standbys may be gone. Or they may be slow, so that commits wait, while a standby
+/// outside the cohort could confirm them. The last place in the record is kept for the first case.
+fn may_replace(open: &Rule, rules_in_force: usize, copies: &Copies) -> bool {
+    let has_newcomer = !copies.present.is_subset(&open.cohort);
+    !open.is_commit_set(&copies.present) || has_newcomer && rules_in_force + 1 < RULES_OPEN_MAX
 }
 
 fn copies(

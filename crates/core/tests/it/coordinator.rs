@@ -9,7 +9,7 @@ use quorate_core::document::{Document, NodeSpec, Timing};
 use quorate_core::limits::{
     ASYNC_WRITER_WAIT, BETTER_CANDIDATE_WAIT, COHORT_ABSENCE, COHORT_ENTRY_LAG, COORDINATOR_GAP,
     DEGRADE_AFTER, DISK_ELECT_BYTES, FLAP_DELAY, FLAP_MAX, LOSSY_WAIT, OPEN_WAIT, OPEN_WAIT_MAX,
-    PREFERRED_WAIT, REPLAY_SOON,
+    PREFERRED_WAIT, REPLAY_SOON, RULES_OPEN_MAX,
 };
 use quorate_core::role::Role;
 use quorate_core::slots::{Disk, DiskStanding};
@@ -767,6 +767,22 @@ fn a_rule_change_that_lost_its_copies_is_superseded_and_others_may_close() {
     seen.writes("a", &[]);
     let verdict = seen.after(DEGRADE_AFTER);
     assert_eq!(opened(verdict), Some(rule(3, "a", Policy::Copies(1))), "b was lost again");
+}
+
+#[test]
+fn a_standby_enters_the_cohort_while_a_rule_change_waits_for_a_slow_one() {
+    let mut seen = Seen::serving();
+    for generation in 2..RULES_OPEN_MAX as u64 {
+        seen.state.authority.rules.push(rule(generation, "a b", Policy::Copies(2)));
+        seen.writes("a", &["b"]);
+        assert_eq!(seen.opens(), None, "only b can complete the change");
+        seen.writes("a", &["b", "c"]);
+        let is_last_place = generation + 1 == RULES_OPEN_MAX as u64;
+        let with_c = rule(generation + 1, "a b c", Policy::Copies(2));
+        assert_eq!(seen.opens(), (!is_last_place).then_some(with_c));
+    }
+    seen.writes("a", &["c"]);
+    assert!(seen.opens().is_some_and(|rule| rule.cohort.contains(&node("c"))), "b is gone");
 }
 
 #[test]

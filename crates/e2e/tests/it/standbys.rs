@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use quorate_e2e::cable::{Affected, Mode};
 use quorate_e2e::wire::{Session, framed, text};
 use quorate_e2e::workload::sql_through;
 use quorate_e2e::{Cluster, Scenario, limits, local};
@@ -66,6 +67,35 @@ fn one_standby_lost_is_not_noticed() -> Result<()> {
     ensure!(gap < Duration::from_secs(1), "no write was acknowledged for {gap:?}");
     cluster.restart(&lost)?;
     settle(&scenario, &cluster, workload)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_rebuilt_standby_confirms_commits_while_the_other_is_slow() -> Result<()> {
+    let _scenario = Scenario::new(
+        "a standby is rebuilt, and the other is too slow to complete the change of the commit \
+         rule: writes continue once the first is back",
+    );
+    let cluster = Cluster::of(3).start()?;
+    ensure!(cluster.wait_healthy()?.serving() == Some("n1"), "n1 does not write");
+    let slowly = Mode::slow(Duration::from_millis(500));
+    for (from, to) in [("n3", "n1"), ("n1", "n3")] {
+        cluster.cable(from, to)?.set_for(slowly, Affected::Only(["wal"].into()));
+    }
+    let gateway = cluster.node("n1")?.gateway();
+    let filler = "CREATE TABLE filler AS SELECT repeat('x', 100) FROM generate_series(1, 40000)";
+    sql_through(cluster.login(), gateway, filler)?;
+    cluster.command("n1", &["rebuild", "n2", "--yes"]).or_else(|e| cluster.explain(e))?;
+    cluster.wait_until(limits::RECOVER, "n2 counts again", || {
+        cluster.status()?.cohort().contains("n2").then_some(())
+    })?;
+    sql_through(cluster.login(), gateway, "INSERT INTO filler VALUES ('y')")?;
+    let at_n3 = cluster.node("n3")?.socket_dir();
+    let is_behind = local::one(&at_n3, "SELECT to_regclass('public.filler') IS NULL")?;
+    ensure!(is_behind == "t", "the commit waited until n3 had caught up");
+    cluster.heal();
+    cluster.wait_healthy()?;
+    Ok(())
 }
 
 /// This function sleeps only on a standby.

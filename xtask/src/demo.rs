@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::setup::quiet;
+use crate::setup::{install_programs, quiet};
 
 /// How long the demo may take until it has three copies of the data.
 const START_WAIT: Duration = Duration::from_secs(120);
@@ -30,6 +30,7 @@ pub struct Demo {
 impl Demo {
     /// Starts a demo, and waits until its cluster is complete.
     pub fn start(program: &Path, port: u16, logs: &Path, env: &[(&str, &str)]) -> Result<Self> {
+        install_programs(&[("kill", "procps")])?;
         // Not in `target`, which PostgreSQL's user may not be able to read.
         let dir = std::env::temp_dir().join(format!("quorate-xtask-{}", std::process::id()));
         println!("$ {} demo --dir {} --port {port}", program.display(), dir.display());

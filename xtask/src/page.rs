@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 use clap::Args;
 
-use crate::setup::{build, install, on_path, postgresql, root, run, target};
+use crate::setup::{build, install_programs, postgresql, root, run, target};
 
 /// Options of `cargo xtask page`.
 #[derive(Debug, Args)]
@@ -30,12 +30,7 @@ pub struct Page {
 
 /// Installs Chromium and Node.js if they are missing.
 pub fn install_browser() -> Result<()> {
-    let missing: Vec<&str> = [("node", "nodejs"), ("chromium", "chromium")]
-        .into_iter()
-        .filter(|(program, _)| !on_path(program))
-        .map(|(_, package)| package)
-        .collect();
-    if missing.is_empty() { Ok(()) } else { install(&missing) }
+    install_programs(&[("node", "nodejs"), ("chromium", "chromium")])
 }
 
 /// Installs missing programs, and runs the test script.

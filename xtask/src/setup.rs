@@ -111,12 +111,17 @@ pub fn fault_programs() -> Result<()> {
         ("nft", "nftables"),
         ("ip", "iproute2"),
     ];
-    let missing = all.iter().filter(|(program, _)| !on_path(program));
-    let missing: Vec<_> = missing.map(|(_, package)| *package).collect();
-    match !missing.is_empty() && rustix::process::geteuid().is_root() && on_path("apt-get") {
-        true => install(&missing),
+    match rustix::process::geteuid().is_root() && on_path("apt-get") {
+        true => install_programs(&all),
         false => Ok(()),
     }
+}
+
+/// Takes pairs of a program and its Debian package, and installs those that are missing.
+pub fn install_programs(all: &[(&str, &str)]) -> Result<()> {
+    let missing = all.iter().filter(|(program, _)| !on_path(program));
+    let missing: Vec<_> = missing.map(|(_, package)| *package).collect();
+    if missing.is_empty() { Ok(()) } else { install(&missing) }
 }
 
 /// Installs a Debian package, unless its program of the same name exists.

@@ -143,8 +143,13 @@ fn steps(options: &Test, runner: &mut Runner, times: &mut Times) -> Result<()> {
 /// Installs the programs that tests use without a mark.
 fn install_basics() -> Result<()> {
     postgresql()?;
-    // Users restore with zstd, without Quorate.
-    setup::install_missing("zstd")?;
+    setup::install_programs(&[
+        ("fincore", "util-linux-extra"),
+        ("ps", "procps"),
+        ("python3", "python3"),
+        // Users restore with zstd, without Quorate.
+        ("zstd", "zstd"),
+    ])?;
     setup::fault_programs()
 }
 

@@ -69,16 +69,39 @@ const CHECKSUMS: &str = "
         WHERE pg_get_userbyid(relowner) <> 'regress_sro_user'
             AND (name <> ALL ({old}) OR lower(relname) = ANY (string_to_array({names}, ' '))))";
 
-#[test]
-#[ignore = "long, alone, regress"]
-fn each_statement_ends_equal_in_both_regions_or_is_refused() -> Result<()> {
+/// Makes a test for each part of the schedule, from its first file. The files leave objects behind,
+/// which slow each comparison: all files in one database take hours, and cannot be continued.
+macro_rules! parts {
+    ($($name:ident: $first:literal,)*) => {
+        const FIRST_FILES: &[&str] = &[$($first),*];
+        $(
+            #[test]
+            #[ignore = "long, regress, 10 min"]
+            fn $name() -> Result<()> {
+                each_statement_ends_equal_or_is_refused($first)
+            }
+        )*
+    };
+}
+
+parts! {
+    types: "test_setup",
+    definitions: "create_function_c",
+    queries_and_privileges: "select_into",
+    rules_and_publications: "create_table_like",
+    foreign_keys_and_json: "select_views",
+    functions_and_alterations: "plancache",
+    partitions: "partition_join",
+}
+
+fn each_statement_ends_equal_or_is_refused(first_file: &str) -> Result<()> {
     let suite = Suite::find()?;
     let cluster = || Cluster::of(1).without_fsync();
     let regions = Regions::whole("", &[], vec![("us", cluster()), ("eu", cluster())])?;
     let (us, eu) = (&regions["us"], &regions["eu"]);
     let target = Target { database: DATABASE.to_owned(), ..Target::socket(&us.cluster, "n1")? };
     let (mut judge, mut migration) = (Judge::new(us, eu)?, Migration::begin(us)?);
-    for file in chosen_files(&suite)? {
+    for file in chosen_files(&suite, first_file)? {
         let begun = Instant::now();
         judge.begin(&file)?;
         if us.value("SELECT quorate.is_quiet()")? != "t" {
@@ -105,8 +128,17 @@ fn each_statement_ends_equal_in_both_regions_or_is_refused() -> Result<()> {
     tally.finish("statements in a region")
 }
 
-fn chosen_files(suite: &Suite) -> Result<Vec<String>> {
+/// `test_setup`, and the files from `first` until the next part begins.
+fn chosen_files(suite: &Suite, first: &str) -> Result<Vec<String>> {
     let mut files = suite.files()?;
+    ensure!(files.iter().any(|file| file == first), "the schedule lacks {first}");
+    let mut is_in_part = false;
+    files.retain(|file| {
+        if FIRST_FILES.contains(&file.as_str()) {
+            is_in_part = file == first;
+        }
+        is_in_part || file == "test_setup"
+    });
     // Its C function stores text that is no valid UTF-8, which stops a region's stream.
     files.retain(|file| file != "encoding");
     if let Ok(chosen) = std::env::var("QUORATE_E2E_REGRESS_FILES") {
@@ -147,6 +179,8 @@ struct Judge<'a> {
     seen: usize,
     /// The statements that have run since the last comparison, and may have changed something.
     unchecked: Vec<String>,
+    /// The open transaction's statements about roles, which `eu` runs only if it commits.
+    uncommitted_roles: Vec<String>,
     /// The differences that are reported.
     known: BTreeSet<String>,
     tally: Tally,
@@ -174,6 +208,7 @@ impl<'a> Judge<'a> {
             old_tables,
             seen,
             unchecked,
+            uncommitted_roles: Vec::new(),
             known,
             tally,
             queries,
@@ -229,8 +264,16 @@ impl<'a> Judge<'a> {
             {
                 if self.is_idle()? {
                     self.catch_up()?;
+                    self.sessions[1].simple(text)?;
+                } else {
+                    self.uncommitted_roles.push(text.clone());
                 }
-                self.sessions[1].simple(text)?;
+            } else if is_among(first, "ROLLBACK ABORT") && !has("TO") {
+                self.uncommitted_roles.clear();
+            } else if is_among(first, "COMMIT END") {
+                for statement in self.uncommitted_roles.drain(..) {
+                    self.sessions[1].simple(&statement)?;
+                }
             }
             let is_query = is_among(first, "SELECT WITH EXPLAIN");
             match is_among(first, DEFINING)

@@ -62,6 +62,9 @@ pub struct ReleaseCheck {
     /// they run faster.
     #[arg(long)]
     release: bool,
+    /// Give them this program, such as a package's. Results then also name its commit.
+    #[arg(long, value_name = "FILE", conflicts_with = "release")]
+    bin: Option<PathBuf>,
     /// End-to-end tests that run at once. The default suits two cores.
     #[arg(long, default_value_t = CLUSTERS as u8, value_parser = value_parser!(u8).range(1..=30))]
     clusters: u8,
@@ -106,7 +109,12 @@ pub fn release_check(options: &ReleaseCheck) -> Result<()> {
     let dir = std::path::absolute(target()?)?.join("release-check");
     fs::create_dir_all(&dir)?;
     let file = options.journal.clone().unwrap_or_else(|| dir.join("journal.jsonl"));
-    let mut journal = Journal::open(&file, commit()?)?;
+    let mut commit = commit()?;
+    if let Some(bin) = &options.bin {
+        let version = setup::printed(&[&std::path::absolute(bin)?.to_string_lossy(), "--version"])?;
+        commit = with_program(&commit, &version)?;
+    }
+    let mut journal = Journal::open(&file, commit)?;
     super::install_basics()?;
     let all =
         Selection { has_long: true, has_units: true, has_end_to_end: true, area: None, only: None };
@@ -115,7 +123,11 @@ pub fn release_check(options: &ReleaseCheck) -> Result<()> {
     ensure!(has_any, "these options choose no test: check --only, --except and --postgres");
 
     let templates = Templates::new()?;
-    let program = if options.release { setup::build(true)? } else { setup::debug_program()? };
+    let program = match &options.bin {
+        Some(bin) => bin.clone(),
+        None if options.release => setup::build(true)?,
+        None => setup::debug_program()?,
+    };
     let program = std::path::absolute(program)?;
     let mut host = Host::new(&program, &templates, options.psycopg.clone());
     let schedule = Schedule {
@@ -138,6 +150,13 @@ pub fn release_check(options: &ReleaseCheck) -> Result<()> {
     println!("wrote the table to {PROOF}, and all names to {}", list.display());
     done?;
     options.verdict(&cases, &journal)
+}
+
+/// The tests' commit, and the one in a program's `--version` if that is another.
+fn with_program(commit: &str, version: &str) -> Result<String> {
+    let built = version.trim().strip_suffix(')').and_then(|it| it.split_once("(commit "));
+    let (_, built) = built.context("the program of --bin names no commit: use --release")?;
+    Ok(if built == commit { commit.to_owned() } else { format!("{commit} (program {built})") })
 }
 
 /// The commit that is checked out, with `-dirty` if more than the table of results has changed.

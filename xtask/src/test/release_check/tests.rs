@@ -237,3 +237,11 @@ fn the_table_replaces_only_its_part_of_the_manual() {
     assert_eq!(report.put_into(&page).unwrap(), page);
     assert!(report.put_into("# Proof").is_err());
 }
+
+#[test]
+fn a_program_from_another_commit_is_named() {
+    let named = |version| super::with_program("aaa", version).ok();
+    assert_eq!(named("quorate 0.5.0 (commit aaa)\n").as_deref(), Some("aaa"));
+    assert_eq!(named("quorate 0.5.0 (commit bbb)\n").as_deref(), Some("aaa (program bbb)"));
+    assert_eq!(named("quorate 0.1.0\n"), None);
+}

@@ -13,6 +13,11 @@ pub fn bin_dir() -> Result<PathBuf> {
     if let Some(other) = std::env::var_os("QUORATE_E2E_POSTGRES_BIN") {
         return Ok(other.into());
     }
+    debian_bin_dir()
+}
+
+/// Directory of Debian's newest programs. Unlike some of conda-forge's, they support LDAP.
+pub fn debian_bin_dir() -> Result<PathBuf> {
     let all = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     // A version may have only its client installed.
     let all = all.filter(|version| version.path().join("bin/initdb").exists());

@@ -92,7 +92,8 @@ fn a_directory_verifies_passwords_and_its_failure_delays_nobody_else() -> Result
     }
     sql_through(cluster.login(), gateway, "CREATE DATABASE searched")?;
 
-    let (former, dead) = (Former::start(&cluster, &postgres::bin_dir()?, &pki)?, free_port()?);
+    let former = Former::start(&cluster, &postgres::debian_bin_dir()?, &pki)?;
+    let dead = free_port()?;
     let [plain, secure] = slapd.ports;
     let simple = format!(
         "ldap ldapserver=\"127.0.0.1:{dead} 127.0.0.1\" ldapport={plain} ldaptls=1 \

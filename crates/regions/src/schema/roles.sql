@@ -100,6 +100,10 @@ BEGIN
             WHEN there.role IS NULL THEN 'run REVOKE %I FROM %I here'
             WHEN to_regrole(quote_ident(role)) IS NULL THEN 'this PostgreSQL lacks that role, so use the same major version, or revoke it there'
             WHEN current_setting('server_version_num')::int >= 160000 THEN 'run GRANT %I TO %I WITH ADMIN %s, INHERIT %s, SET %s here'
+            -- On PostgreSQL 15, the member's own attribute decides for all its memberships.
+            WHEN there.may_set AND there.inherits <> rolinherit
+                AND theirs @> jsonb_build_array(jsonb_build_object('rolname', member, 'rolinherit', there.inherits))
+            THEN 'run ALTER ROLE %2$I ' || CASE WHEN there.inherits THEN 'INHERIT' ELSE 'NOINHERIT' END || ' here'
             WHEN NOT there.may_set OR there.inherits <> rolinherit
             THEN 'PostgreSQL 15 cannot grant it WITH INHERIT %4$s, SET %5$s, so use the same major version, or change it there'
             WHEN here.is_admin THEN 'run REVOKE ADMIN OPTION FOR %I FROM %I here'

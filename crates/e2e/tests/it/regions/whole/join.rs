@@ -44,6 +44,16 @@ const RIGHTS: &str = "
         (SELECT count(*) FROM mine))
     FROM pg_database d WHERE datname = 'shop'";
 
+/// On PostgreSQL 15, NOINHERIT also makes each membership differ.
+const NOINHERIT_HAS_ONE_REMEDY: &str = "
+    DO $$ DECLARE theirs jsonb := quorate.describe_roles('{app}'); remedies text;
+    BEGIN
+        ALTER ROLE app NOINHERIT;
+        SELECT string_agg(DISTINCT remedy, '; ') INTO remedies FROM quorate.role_differences(theirs, 'eu', true);
+        ASSERT remedies = 'run ALTER ROLE app INHERIT here', remedies;
+        ALTER ROLE app INHERIT;
+    END $$";
+
 #[test]
 #[ignore = "long"]
 fn nobody_gains_or_loses_a_right() -> Result<()> {
@@ -68,6 +78,7 @@ fn nobody_gains_or_loses_a_right() -> Result<()> {
     ensure!(eu.value("SELECT rolcanlogin FROM pg_roles WHERE rolname = 'auditor'")? == "f");
 
     scenario.step("a role has changed in one region");
+    us.run(NOINHERIT_HAS_ONE_REMEDY)?;
     eu.run("ALTER ROLE shop BYPASSRLS")?;
     let report = eu.command(&["compare"])?.to_string();
     ensure!(report.contains("role shop has BYPASSRLS here, but not in us"), "{report}");

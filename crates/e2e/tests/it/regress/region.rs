@@ -76,7 +76,7 @@ macro_rules! parts {
         const FIRST_FILES: &[&str] = &[$($first),*];
         $(
             #[test]
-            #[ignore = "long, regress, 10 min"]
+            #[ignore = "long, regress, 30 min"]
             fn $name() -> Result<()> {
                 each_statement_ends_equal_or_is_refused($first)
             }

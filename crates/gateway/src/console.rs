@@ -9,13 +9,13 @@ use bytes::{Buf, BufMut, BytesMut};
 use quorate_wire::backend::Report;
 use quorate_wire::frame::{self, put, put_cstr};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
 
 use crate::net::buffered_socket::End;
 use crate::pool::account::Account;
 use crate::pool::logins::Known;
 use crate::pool::server::Reported;
 use crate::protocol::settings::Settings;
+use crate::worker::answers::{SilentThread, collect};
 use crate::worker::console_command::{Ask, Row, What};
 use crate::worker::handle::{Handle, State};
 use crate::worker::shared::Shared;
@@ -148,38 +148,38 @@ async fn answer(
     }
     let columns = columns(&what);
     let mut rows = match what {
-        What::Stats => stats::rows(shared).await,
-        What::Totals => stats::totals(shared).await,
+        What::Stats => stats::rows(shared).await?,
+        What::Totals => stats::totals(shared).await?,
         What::Databases => {
             let view = worker.view();
-            shared.metrics().await.accounts.iter().map(|a| pools::database(a, &view)).collect()
+            shared.metrics().await?.accounts.iter().map(|a| pools::database(a, &view)).collect()
         }
-        What::Lists => clients::lists(&shared.metrics().await),
+        What::Lists => clients::lists(&shared.metrics().await?),
         What::Pools => {
             let view = worker.view();
-            shared.metrics().await.accounts.iter().map(|a| pools::row(a, &view)).collect()
+            shared.metrics().await?.accounts.iter().map(|a| pools::row(a, &view)).collect()
         }
         What::Nodes => {
             let view = worker.view();
-            shared.metrics().await.accounts.iter().flat_map(|a| pools::nodes(a, &view)).collect()
+            shared.metrics().await?.accounts.iter().flat_map(|a| pools::nodes(a, &view)).collect()
         }
         What::Config => config::rows(&worker.view().wanted),
         What::Version => vec![vec![concat!("Quorate ", env!("CARGO_PKG_VERSION")).to_owned()]],
         What::Help => HELP.iter().map(|line| vec![(*line).to_owned()]).collect(),
-        _ => ask_threads(shared, what.clone()).await,
+        _ => ask_threads(shared, what.clone()).await?,
     };
     match what {
         What::Counters => {
-            rows.extend(shared.metrics().await.accounts.iter().flat_map(|a| a.counter_rows()));
+            rows.extend(shared.metrics().await?.accounts.iter().flat_map(|a| a.counter_rows()));
         }
         What::Latency => {
-            rows.extend(shared.metrics().await.accounts.iter().flat_map(|a| a.latency_rows()));
+            rows.extend(shared.metrics().await?.accounts.iter().flat_map(|a| a.latency_rows()));
         }
         What::Pause(ref name) => {
             pause::settled(end, async || {
-                ask_threads(shared, What::InUse(name.clone())).await.len()
+                Ok(ask_threads(shared, What::InUse(name.clone())).await?.len())
             })
-            .await;
+            .await?;
         }
         _ => {}
     }
@@ -199,17 +199,10 @@ async fn answer(
 }
 
 /// Collects the rows of all threads.
-async fn ask_threads(shared: &Shared, what: What) -> Vec<Row> {
-    let (answers, mut inbox) = mpsc::unbounded_channel();
+async fn ask_threads(shared: &Shared, what: What) -> Result<Vec<Row>, SilentThread> {
+    let (answers, inbox) = mpsc::unbounded_channel();
     shared.ask(&Ask { what, answers });
-    let mut rows = Vec::new();
-    let collected = async {
-        while let Some(some) = inbox.recv().await {
-            rows.extend(some);
-        }
-    };
-    let _ = timeout(limits::OPEN_WAIT, collected).await;
-    rows
+    Ok(collect(inbox).await?.into_iter().flatten().collect())
 }
 
 fn put_rows(out: &mut BytesMut, columns: &[&str], rows: &[Row]) {

@@ -50,6 +50,7 @@ pub use pool::shortage::Shortage;
 pub use quorate_replication::gate::{CommitWatch, Gate, Verdict};
 pub use quorate_wire::Retry;
 pub use stream::{BoxFuture, BoxStream, Stream};
+pub use worker::answers::SilentThread;
 pub use worker::clients::{ClientSnapshot, Terminated};
 pub use worker::drain::Remaining;
 pub use worker::handle::State as Activity;

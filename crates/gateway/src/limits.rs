@@ -243,6 +243,9 @@ pub const LOGINS_KNOWN_MAX: usize = 64;
 /// Longest message of a server during a login.
 pub const GREETING_MAX: usize = 64 * 1024;
 
+/// How long the console and the metrics wait for the gateway's threads.
+pub const THREAD_WAIT: Duration = Duration::from_secs(5);
+
 /// How long opening a server connection may take.
 pub const OPEN_WAIT: Duration = Duration::from_secs(5);
 

@@ -20,6 +20,7 @@ use crate::net::buffered_socket::Io;
 use crate::net::tls::TlsSource;
 use crate::nodes::sessions::{Ask, Asked};
 use crate::session::{client_loop, wal_client};
+use crate::worker::answers::SilentThread;
 use crate::worker::clients::{self, Selection};
 use crate::worker::shared::{Connection, Order, Place, Shared};
 use crate::worker::thread::Worker;
@@ -130,7 +131,7 @@ impl Gateway {
 
     /// All counters and times since the gateway started. Every thread is asked, at no cost for
     /// clients.
-    pub async fn metrics(&self) -> Metrics {
+    pub async fn metrics(&self) -> Result<Metrics, SilentThread> {
         self.shared.metrics().await
     }
 

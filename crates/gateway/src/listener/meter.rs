@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::metrics::counters::Metrics;
 use crate::pool::shortage::Shortage;
+use crate::worker::answers::SilentThread;
 use crate::worker::shared::Shared;
 
 /// Reads a gateway's counters. Clones share their state. After the gateway's end, it reads nothing.
@@ -13,7 +14,7 @@ pub struct Meter(pub(super) Arc<Shared>);
 impl Meter {
     /// All counters and times since the gateway started. Every thread is asked, at no cost for
     /// clients.
-    pub async fn read(&self) -> Metrics {
+    pub async fn read(&self) -> Result<Metrics, SilentThread> {
         self.0.metrics().await
     }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use crate::limits;
 use crate::metrics::counters::{AccountMetrics, Metrics};
 use crate::metrics::latency::Latency;
 
@@ -101,19 +100,18 @@ impl Periods {
     }
 
     /// Ends a period with these sums.
-    pub(crate) fn end(&self, sums: BTreeMap<String, Values>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).ends(sums);
+    pub(crate) fn end(&self, sums: BTreeMap<String, Values>, seconds: u64) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).ends(sums, seconds);
     }
 }
 
 impl Period {
-    fn ends(&mut self, sums: BTreeMap<String, Values>) {
+    fn ends(&mut self, sums: BTreeMap<String, Values>, seconds: u64) {
         let average = |(database, now): (&String, &Values)| {
             let before = self.sums.get(database).copied().unwrap_or_default();
-            // Sums can go down if a thread did not answer in time.
+            // Sums can go down when the gateway drops unused accounts.
             let more: Values = std::array::from_fn(|at| now[at].saturating_sub(before[at]));
-            let each =
-                |stat: &Stat| stat.each.map_or(limits::STATS_PERIOD.as_secs(), |at| more[at]);
+            let each = |stat: &Stat| stat.each.map_or(seconds, |at| more[at]);
             let averages = std::array::from_fn(|at| more[at] / each(&STATS[at]).max(1));
             (database.clone(), averages)
         };
@@ -148,12 +146,12 @@ mod tests {
     fn averages_cover_the_last_period() {
         let of = |values: Values| BTreeMap::from([("shop".to_owned(), values)]);
         let mut period = Period::default();
-        period.ends(of([60, 120, 0, 600, 6_000, 1_200, 60]));
+        period.ends(of([60, 120, 0, 600, 6_000, 1_200, 60]), 60);
         assert_eq!(period.averages, of([1, 2, 0, 10, 100, 10, 1]));
-        period.ends(of([180, 240, 0, 600, 6_120, 1_200, 60]));
+        period.ends(of([180, 240, 0, 600, 6_120, 1_200, 60]), 60);
         assert_eq!(period.averages, of([2, 2, 0, 0, 1, 0, 0]));
         // The gateway has dropped the unused accounts.
-        period.ends(of([0; 7]));
+        period.ends(of([0; 7]), 60);
         assert_eq!(period.averages, of([0; 7]));
     }
 }

@@ -1,6 +1,7 @@
 //! A thread of the gateway: it follows the cluster, opens connections for its pools, and can reach
 //! each of its clients by a handle.
 
+pub(crate) mod answers;
 pub(crate) mod application_name;
 pub(crate) mod cancel;
 pub(crate) mod catalog_reads;

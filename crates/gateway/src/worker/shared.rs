@@ -20,6 +20,7 @@ use crate::pool::replication_places;
 use crate::pool::retired_accounts::Census;
 use crate::pool::shortage::Shortages;
 use crate::stream::BoxStream;
+use crate::worker::answers::{SilentThread, collect};
 use crate::worker::clients::{ClientSnapshot, Selection, Terminated};
 use crate::worker::console_command;
 use crate::worker::drain::Remaining;
@@ -231,9 +232,9 @@ impl Shared {
         false
     }
 
-    /// The counters of all threads that answer in time.
-    pub(crate) async fn metrics(&self) -> Metrics {
-        let (answers, mut inbox) = mpsc::unbounded_channel();
+    /// The counters of all threads.
+    pub(crate) async fn metrics(&self) -> Result<Metrics, SilentThread> {
+        let (answers, inbox) = mpsc::unbounded_channel();
         let reading = self.census.read();
         {
             let orders = self.orders.lock().unwrap_or_else(PoisonError::into_inner);
@@ -244,15 +245,12 @@ impl Shared {
         drop(answers);
         let clients = self.clients.load(Ordering::Relaxed);
         let mut metrics = Metrics { clients, ..Metrics::default() };
-        let collected = async {
-            while let Some(thread) = inbox.recv().await {
-                metrics.add(thread);
-            }
-        };
-        let _ = tokio::time::timeout(limits::OPEN_WAIT, collected).await;
+        for thread in collect(inbox).await? {
+            metrics.add(thread);
+        }
         metrics.add(reading.left());
         metrics.gone = reading.gone();
-        metrics
+        Ok(metrics)
     }
 
     /// Sends a console command to every thread.

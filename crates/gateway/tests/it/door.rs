@@ -81,6 +81,8 @@ pub(crate) struct Cluster {
     /// A standby's answer to a lookup of a role: for the next one, and for all while there is no
     /// writer.
     pub(crate) copied: Mutex<Option<Role>>,
+    /// The thread that next looks up a role takes this, and stands still until its sender is gone.
+    pub(crate) freeze: Mutex<Option<std::sync::mpsc::Receiver<()>>>,
     /// Connections to [`SILENT`] that are being opened.
     dialling: AtomicUsize,
     /// The highest number of them at a time.
@@ -134,6 +136,10 @@ impl World for Town {
     }
 
     fn role(&self, name: String) -> BoxFuture<'_, Result<Found, String>> {
+        let freeze = self.cluster.freeze.lock().unwrap().take();
+        if let Some(thaw) = freeze {
+            thaw.recv().unwrap_err();
+        }
         Box::pin(async move {
             let says = {
                 let mut copied = self.cluster.copied.lock().unwrap();
@@ -389,6 +395,7 @@ impl Door {
             replicated: watch::Sender::new(Some(true)),
             no_roles: AtomicU64::new(0),
             copied: Mutex::default(),
+            freeze: Mutex::default(),
             dialling: AtomicUsize::new(0),
             dialled_most: AtomicUsize::new(0),
             cancels: watch::Sender::new(true),
@@ -677,7 +684,7 @@ impl Door {
 
     /// The gateway's counters.
     pub(crate) async fn metrics(&self) -> Metrics {
-        self.gateway.metrics().await
+        self.gateway.metrics().await.unwrap()
     }
 
     /// Clients that are connected.

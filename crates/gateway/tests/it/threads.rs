@@ -1,6 +1,6 @@
-//! The threads of a gateway share the size of each pool.
+//! The threads of a gateway share the size of each pool, and all answer the console.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use quorate_gateway::limits::CLIENT_ID_BITS;
 use tokio::task::JoinSet;
 
@@ -11,6 +11,7 @@ use crate::server::eventually;
 in_both_modes! {
     no_client_waits_while_another_thread_has_an_idle_connection
     a_busy_thread_does_not_starve_another
+    the_console_fails_while_a_thread_is_silent
 }
 
 const SIZE: usize = 4;
@@ -23,18 +24,26 @@ async fn two_threads(mode: Mode, clients: usize) -> Result<(Door, [Vec<Raw>; 2])
         wanted.pool.wait_ms = 10_000;
     })
     .await?;
+    let threads = on_both_threads(clients, async || door.raw().await).await?;
+    Ok((door, threads))
+}
+
+async fn on_both_threads(
+    clients: usize,
+    log_in: impl AsyncFn() -> Result<Raw>,
+) -> Result<[Vec<Raw>; 2]> {
     let mut threads = [Vec::new(), Vec::new()];
     let mut logins = 0;
     // Clients are distributed over the threads by chance.
     while threads.iter().any(|thread| thread.len() < clients) {
         logins += 1;
         ensure!(logins < 5000, "a thread takes nobody");
-        let raw = door.raw().await?;
+        let raw = log_in().await?;
         let thread = &mut threads[(raw.key.as_ref().unwrap().pid >> CLIENT_ID_BITS) as usize - 1];
         thread.push(raw);
         thread.truncate(clients);
     }
-    Ok((door, threads))
+    Ok(threads)
 }
 
 async fn ask_each(clients: &mut [Raw], sql: &str) -> Result<()> {
@@ -74,4 +83,34 @@ async fn a_busy_thread_does_not_starve_another(mode: Mode) -> Result<()> {
     }
     door.waiting(SIZE).await;
     ask_each(&mut other[..SIZE / 2], "BEGIN; SELECT").await
+}
+
+async fn the_console_fails_while_a_thread_is_silent(mode: Mode) -> Result<()> {
+    let commands = ["SHOW CLIENTS", "SHOW POOLS", "SHOW STATS", "PAUSE", "KILL_CLIENT 1"];
+    let (door, _) = two_threads(mode, 0).await?;
+    let [mut one, mut other] =
+        on_both_threads(commands.len(), async || door.console().await).await?;
+    let (thaw, frozen) = std::sync::mpsc::channel();
+    *door.cluster.freeze.lock().unwrap() = Some(frozen);
+    let is_frozen = async || door.cluster.freeze.lock().unwrap().is_none().then_some(());
+    tokio::select! {
+        () = eventually("a thread stands still", is_frozen) => {}
+        () = async { while door.raw().await.is_ok() {} } => bail!("a login failed"),
+    }
+    for consoles in [&mut one, &mut other] {
+        for (console, command) in consoles.iter_mut().zip(commands) {
+            console.say(Say::new().query(command)).await?;
+        }
+    }
+    // Either thread can be the silent one.
+    for ((one, other), command) in one.iter_mut().zip(&mut other).zip(commands) {
+        let answer = tokio::select! {
+            answer = one.answer() => answer?,
+            answer = other.answer() => answer?,
+        };
+        assert_eq!(answer.code(), "53000", "{command}");
+    }
+    drop(thaw);
+    door.console().await?.ask("PAUSE").await?.ok();
+    Ok(())
 }

@@ -139,7 +139,10 @@ impl Source for Local {
         let document = state.document();
         Picture {
             status: api.node.status(),
-            traffic: metrics.ok().map(|m| traffic(&m, &document, live.trend.ticks())),
+            traffic: metrics
+                .ok()
+                .and_then(Result::ok)
+                .map(|m| traffic(&m, &document, live.trend.ticks())),
             review: review.unwrap_or_default(),
             panels,
             clients: None,

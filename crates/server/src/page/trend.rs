@@ -65,13 +65,22 @@ impl Totals {
 
 /// Records the gateway's statistics until the process ends.
 pub(crate) async fn keep(meter: Meter, trend: Arc<Trend>) {
-    let mut before = Totals::of(&meter.read().await);
+    let mut before = totals(&meter).await;
     let mut began = tokio::time::Instant::now();
     loop {
         tokio::time::sleep(TREND_EVERY).await;
-        let now = Totals::of(&meter.read().await);
+        let now = totals(&meter).await;
         trend.add(now.since(&before, began.elapsed().as_secs_f64(), wall_millis()));
         (before, began) = (now, tokio::time::Instant::now());
+    }
+}
+
+/// Asks until all threads of the gateway answer.
+async fn totals(meter: &Meter) -> Totals {
+    loop {
+        if let Ok(metrics) = meter.read().await {
+            return Totals::of(&metrics);
+        }
     }
 }
 

@@ -17,11 +17,15 @@ pub(super) fn routes() -> Routes {
         .text::<Metrics>(metrics::CONTENT_TYPE, metrics)
 }
 
+async fn counters(api: &Api) -> Result<quorate_gateway::Metrics, Problem> {
+    api.meter.read().await.map_err(|error| unavailable(error.to_string()))
+}
+
 /// All metrics as text.
 async fn exposition(api: &Api) -> Result<String, Problem> {
     let snapshot = metrics::Snapshot {
         status: api.node.status(),
-        gateway: api.meter.read().await,
+        gateway: counters(api).await?,
         events: api.node.parts.consensus.state().events.back().map_or(0, |e| e.seq),
         process: metrics::process(),
     };
@@ -45,5 +49,5 @@ async fn metrics_text(api: Api, (): ()) -> Reply<MetricsJson> {
 /// Server connections of this node's gateway.
 async fn pools(api: Api, (): ()) -> Reply<Pools> {
     let document = api.node.parts.consensus.state().document();
-    Ok(traffic(&api.meter.read().await, &document, Vec::new()))
+    Ok(traffic(&counters(&api).await?, &document, Vec::new()))
 }

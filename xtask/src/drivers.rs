@@ -24,12 +24,16 @@ pub struct Drivers {
     /// Test this program instead of building one.
     #[arg(long, env = "QUORATE_BIN", value_name = "FILE")]
     program: Option<PathBuf>,
+    /// The caller has just built `quorate-drivers` with the tests. Built alone, it would compile
+    /// its dependencies again, with other features.
+    #[arg(long, hide = true)]
+    built: bool,
 }
 
 impl Drivers {
     /// The part that `cargo xtask test --soak` runs. It needs only package registries, not GitHub.
     pub fn of_test(program: PathBuf) -> Self {
-        Self { no_suite: true, program: Some(program), ..Self::default() }
+        Self { no_suite: true, program: Some(program), built: true, ..Self::default() }
     }
 }
 
@@ -46,9 +50,10 @@ pub fn drivers(options: &Drivers) -> Result<()> {
         Some(program) => std::path::absolute(program)?,
         None => build(false)?,
     };
-    let mut words = ["cargo", "run", "-p", "quorate-e2e", "--bin", "quorate-drivers", "--"]
-        .map(String::from)
-        .to_vec();
+    if !options.built {
+        run(&["cargo", "build", "-p", "quorate-e2e", "--bin", "quorate-drivers"], &[])?;
+    }
+    let mut words = vec![target()?.join("debug/quorate-drivers").display().to_string()];
     for (option, value) in [("--python", &python), ("--node", &node), ("--rust", &rust)] {
         words.extend([option.to_owned(), value.display().to_string()]);
     }

@@ -77,10 +77,10 @@ impl Host {
         match tool {
             Tool::Api => Ok(xtask(&["api"])),
             Tool::ByHand => skip("runs only by hand"),
-            Tool::Drivers => Ok(xtask(&["drivers", "--no-suite"])),
+            Tool::Drivers => Ok(xtask(&["drivers", "--built", "--no-suite"])),
             Tool::LivePage => page(&["--live", "--program", &self.program]),
             Tool::Psycopg => match &self.psycopg {
-                Some(source) => Ok(xtask(&["drivers", "--psycopg", source])),
+                Some(source) => Ok(xtask(&["drivers", "--built", "--psycopg", source])),
                 None => skip("needs psycopg's source for its own tests: pass --psycopg"),
             },
             Tool::Regress => {

@@ -213,6 +213,8 @@ def fuzz(args, name, node, paths, examples, may_fail=()):
         "--phases", "examples,coverage,fuzzing", "--max-examples", str(examples),
         "--seed", str(args.seed), "--continue-on-failure", "--request-timeout", "60",
         "--warnings", "off", "--no-color",
+        # This check times Schemathesis itself, and so fails on a busy host.
+        "--suppress-health-check", "too_slow",
     ]
     for path in paths:
         words += ["--include-path", path]

@@ -58,17 +58,20 @@ async fn the_console_shows_pools_servers_and_clients(mode: Mode) -> Result<()> {
     client[9].parse::<u64>()?;
     door.admin().await?.batch_execute(CANCEL_ALL).await?;
     assert_eq!(raw.answer().await?.code(), "57014");
-    let server = async |console: &mut Raw| {
-        let servers = console.ask("SHOW SERVERS").await.unwrap().ok();
-        servers.rows.iter().find(|r| r[1] == door.database).unwrap().clone()
-    };
-    let used = server(&mut console).await;
+    // Meanwhile the gateway can have opened another connection, for its own queries.
     let id = raw.key.as_ref().unwrap().pid.to_string();
-    assert_eq!((&used[3], &used[7], &used[8]), ("writer of term 5", "active", &id[..]));
+    let servers = console.ask("SHOW SERVERS").await?.ok().rows;
+    let used = servers.iter().find(|r| r[1] == door.database && r[8] == id).unwrap();
+    assert_eq!((&used[3], &used[7]), ("writer of term 5", "active"));
     raw.ask("DISCARD ALL").await?.ok();
-    let idle = server(&mut console).await;
+    let servers = eventually("all connections are idle", async || {
+        let mut servers = console.ask("SHOW SERVERS").await.ok()?.rows;
+        servers.retain(|r| r[1] == door.database);
+        servers.iter().all(|r| &r[7] == "idle").then_some(servers)
+    })
+    .await;
+    let idle = servers.iter().find(|r| r[4] == used[4]).unwrap();
     assert_eq!((&idle[3], &idle[7], &idle[8]), ("writer of term 5", "idle", ""));
-    assert_eq!(idle[4], used[4], "it is the same backend");
     let stats = console.ask("SHOW STATS").await?.ok();
     let row = stats.rows.iter().find(|r| r[0] == door.database).unwrap();
     assert_eq!(row.cells().len(), 15, "seven sums and their averages: {row:?}");
@@ -82,7 +85,8 @@ async fn the_console_shows_pools_servers_and_clients(mode: Mode) -> Result<()> {
     let databases = console.ask("SHOW DATABASES").await?.ok();
     let row = databases.rows.iter().find(|r| r[0] == door.database).unwrap();
     assert_eq!((&row[4], &row[5], &row[8]), ("postgres", "20", "transaction"));
-    assert_eq!((&row[10], &row[11], &row[12]), ("1", "0", "0"), "open, paused, disabled");
+    assert_eq!(row[10], servers.len().to_string(), "open");
+    assert_eq!((&row[11], &row[12]), ("0", "0"), "paused, disabled");
     let lists = console.ask("SHOW LISTS").await?.ok();
     let list = |name: &str| lists.rows.iter().find(|r| &r[0] == name).unwrap()[1].to_owned();
     assert_eq!((list("used_clients"), list("used_servers")), ("2".to_owned(), "0".to_owned()));

@@ -168,6 +168,8 @@ def strict(description):
         if isinstance(value, dict):
             if value.get("type") == "object" and "properties" in value:
                 value.setdefault("additionalProperties", False)
+            # A request may repeat a member of a set, which then counts once.
+            value.pop("uniqueItems", None)
             value = list(value.values())
         if isinstance(value, list):
             for inner in value:

@@ -147,8 +147,8 @@ const EXACT: f64 = (1_u64 << 53) as f64;
 
 fn whole(number: &Number) -> Option<Number> {
     let value = number.as_f64().filter(|_| number.is_f64())?;
-    let exact = value.fract() == 0.0 && (0.0..=EXACT).contains(&value);
-    exact.then(|| Number::from(value as u64))
+    let exact = value.fract() == 0.0 && value.abs() <= EXACT;
+    exact.then(|| Number::from(value as i64))
 }
 
 #[cfg(test)]
@@ -193,6 +193,7 @@ mod tests {
         let ask = read::<Ask>(json!({ "node": "n1", "seconds": 5.0 }));
         let Ok(ask) = ask else { panic!("it was refused") };
         assert_eq!((ask.seconds, ask.node.unwrap().as_str()), (5, "n1"));
+        assert_eq!(read::<i64>(json!(-5.0)).ok(), Some(-5));
         for bad in [json!(5.5), json!(-1.0), json!(1e300), json!("5")] {
             refusal::<Ask>(json!({ "seconds": bad }));
         }

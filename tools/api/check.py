@@ -95,11 +95,13 @@ CHECKS = [
 # The function `access` checks the same for every route.
 WRONG_TOKENS = 10
 
-# These cannot succeed: the demo has no slots and no archive, it is no region, and no drill is
-# running then.
+# These cannot succeed: the demo has no slots, streams, shards or archive, it is no region, and no
+# drill is running then.
 NEVER_SUCCEED = [
     *SKIPPED,
     *HARMLESS["do nothing without an archive"],
+    *(path for path in HARMLESS["do nothing without a stream"] if path != "/api/streams"),
+    *(path for path in HARMLESS["do nothing without shards"] if path != "/api/shards"),
     *HARMLESS["do nothing without an upgrade or a copy"],
     *HARMLESS["do nothing unless the cluster is a region"],
     "/api/lead/return", "/api/follow", "/api/follow/forget", "/api/follow/copy",
@@ -298,6 +300,20 @@ def table(counted, description):
     print(f"{len(rows)} routes, {counted.total()} requests")
 
 
+def set_example(args: argparse.Namespace, path: str, **fields: object) -> None:
+    """Fits the example of a route's request to the cluster. Schemathesis sends each example."""
+    file = args.work / "strict.json"
+    description = json.loads(file.read_text())
+    body = description["paths"][path]["post"]["requestBody"]
+    body["content"]["application/json"]["example"].update(fields)
+    file.write_text(json.dumps(description))
+
+
+def writer_first(nodes: list[Node]) -> list[Node]:
+    writer = nodes[0].get("/api/status")["writer"]
+    return sorted(nodes, key=lambda node: node.name != writer)
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--dir", type=Path, required=True, help="directory of the demo")
@@ -311,9 +327,7 @@ def main():
     description = n1.get("/api/openapi.json")
     document = n1.get("/api/config")[-1]["document"]
     args.work.mkdir(parents=True, exist_ok=True)
-    description_of_answers = strict(description)
-    write = (args.work / "strict.json").write_text
-    write(json.dumps(description_of_answers))
+    (args.work / "strict.json").write_text(json.dumps(strict(description)))
     check_groups(description)
     harmless = [path for group in HARMLESS.values() for path in group]
     few = max(1, args.examples // 5)
@@ -321,19 +335,22 @@ def main():
     counted = fuzz(args, "drills", n1, DRILL, few, ("503",))
     drilled(n1)
     recover(nodes, document)
+    version = n1.get("/api/config")[-1]["version"]
+    set_example(args, "/api/config", expect_version=version, document=document)
     counted += fuzz(args, "settings", n1, SETTINGS, args.examples, ("503",))
+    recover(nodes, document)
+    # Alone first: beside the other routes, the example's node may be the writer, or be down.
+    set_example(args, "/api/rebuild", node=writer_first(nodes)[1].name)
+    counted += fuzz(args, "rebuilds", n2, ["/api/rebuild"], few, ("503", "504"))
     recover(nodes, document)
     counted += fuzz(args, "disturbing routes", n2, DISTURBING, few, ("503", "504"))
     recover(nodes, document)
-    counted += fuzz(args, "harmless routes", n1, harmless, args.examples)
-    counted += fuzz(args, "forwarded routes", n2, FORWARDED, args.examples)
+    counted += fuzz(args, "harmless routes", writer_first(nodes)[0], harmless, args.examples)
+    counted += fuzz(args, "forwarded routes", writer_first(nodes)[1], FORWARDED, args.examples)
     access(n3, description)
-    # Schemathesis sends the description's examples. Let the one for /api/remove name a standby.
     writer = n1.get("/api/status")["writer"]
     standby = next(node.name for node in (n3, n1) if node.name != writer)
-    remove = description_of_answers["paths"]["/api/remove"]["post"]["requestBody"]
-    remove["content"]["application/json"]["example"]["node"] = standby
-    write(json.dumps(description_of_answers))
+    set_example(args, "/api/remove", node=standby)
     counted += fuzz(args, "routes that remove nodes", n2, LAST, few, ("503", "504"))
     for node in nodes:
         if "panicked" in (args.dir / f"{node.name}.log").read_text(errors="replace"):

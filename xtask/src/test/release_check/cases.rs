@@ -51,7 +51,7 @@ const TOOLS: [(&str, Server, Tool, u32); 9] = [
     ("xtask drivers", Server::Major(NEWER), Tool::Drivers, 5),
     ("xtask drivers --psycopg", Server::Major(NEWER), Tool::Psycopg, 15),
     ("xtask fuzz --seeds", Server::Other, Tool::Seeds, 3),
-    ("xtask api", Server::Own, Tool::Api, 5),
+    ("xtask api", Server::Own, Tool::Api, 15),
     ("xtask page --live", Server::Own, Tool::LivePage, 5),
     ("xtask regress", Server::Own, Tool::Regress, 5),
     ("tools/oracle", Server::Other, Tool::ByHand, 0),

@@ -75,6 +75,7 @@ pub fn regress(options: &Regress) -> Result<()> {
     let logs = target()?.join("regress");
     fs::create_dir_all(&logs)?;
     let demo = Demo::start(&program, options.port, &logs, &[])?;
+    stop_feedback(&program, &demo)?;
     // The server runs as another user, and writes files there.
     let out = demo.dir.join("regress");
     fs::create_dir_all(out.join("results"))?;
@@ -103,6 +104,18 @@ pub fn regress(options: &Regress) -> Result<()> {
             .context("pg_regress failed before its end")?;
     }
     judge(&summary, &diffs)
+}
+
+/// Turns off `hot_standby_feedback`, which the demo's fresh reads turn on. With it, a `VACUUM` right
+/// after a `COPY` marks no page as visible, so the planner avoids the expected index-only scans.
+fn stop_feedback(program: &Path, demo: &Demo) -> Result<()> {
+    let program = program.display().to_string();
+    let dir = demo.dir.join("n1").display().to_string();
+    for standby in ["n2", "n3"] {
+        let setting = format!("nodes.{standby}.feedback");
+        run(&[&program, "config", "set", &setting, "false", "--dir", &dir], &[])?;
+    }
+    Ok(())
 }
 
 /// Runs a feature's end-to-end tests in the module `regress`, which print their counts.

@@ -29,7 +29,7 @@ fn statements(region: &str, count: u64) -> String {
 }
 
 #[test]
-#[ignore = "long, alone, pg16, pg18, 4 min"]
+#[ignore = "long, alone, pg16, pg18, 9 min"]
 fn three_regions_go_from_16_to_18_while_the_others_write() -> Result<()> {
     let scenario = Scenario::new("each region keeps its rows' versions, and all end equal");
     let (old, new) = sixteen_and_eighteen()?;

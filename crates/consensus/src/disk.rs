@@ -12,8 +12,8 @@
 //! One fsync has a price: after a kill, damage to the pages of the last commit looks like an
 //! incomplete commit, and redb rolls it back. Therefore, the last write is *sealed* shortly
 //! afterwards by an empty commit. Rolling that one back loses nothing, and damage to earlier
-//! commits is detected. Only damage to a write less than [`limits::SEAL_AFTER`] before the kill is
-//! still rolled back, with a warning in Quorate's log file.
+//! commits is detected. Only damage to a write less than [`limits::SEAL_AFTER`] before the kill, or
+//! a few flushes on a slow disk, is still rolled back, with a warning in Quorate's log file.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -23,7 +23,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use redb::{Database, DatabaseError, Durability, ReadableDatabase, ReadableTable, TableDefinition};
 
@@ -187,8 +187,9 @@ impl Disk {
     }
 
     /// Whether the last write has been alone for long enough to be sealed.
-    pub(crate) fn seal_due(&self) -> bool {
-        self.unsealed().is_some_and(|at| at.elapsed() >= limits::SEAL_AFTER)
+    pub(crate) fn seal_due(&self, flush: Duration) -> bool {
+        let quiet = limits::SEAL_AFTER.max(flush * limits::SEAL_AFTER_FLUSHES);
+        self.unsealed().is_some_and(|at| at.elapsed() >= quiet)
     }
 
     /// Seals the last write. Blocks for about one fsync. A closed store needs no seal, and on a

@@ -12,8 +12,11 @@
 //! trusted is rejected, never replaced. A node with another store than it joined with does not
 //! count. A proposal is repeated only while it is certain that no node has accepted it.
 
+mod campaign;
+mod contact;
 mod disk;
 mod error;
+mod flushes;
 pub mod limits;
 mod log;
 mod machine;
@@ -23,9 +26,11 @@ mod options;
 mod peers;
 mod poll;
 mod raft;
+mod runtime;
 mod serve;
 mod state;
 mod store;
+mod timeouts;
 mod warden;
 mod wire;
 
@@ -34,6 +39,7 @@ pub use log::{Log, Status};
 pub use machine::Machine;
 pub use options::{Compaction, Options, Timing};
 pub use peers::{Dial, Dialling};
+pub use timeouts::Timeout;
 pub use wire::Stream;
 
 /// The replicated log of the cluster's state.

@@ -36,20 +36,56 @@ pub const PEER_QUEUE_MAX: usize = 256;
 /// Requests of one incoming stream handled at once; the next one is not read before one ends.
 pub const SERVE_INFLIGHT_MAX: usize = 64;
 
-/// How long connecting to a peer may take.
-pub const DIAL_WITHIN: Duration = Duration::from_secs(2);
+/// How long connecting to a peer may take, if its [`Dial`](crate::Dial) does not give up sooner.
+pub const DIAL_WITHIN: Duration = Duration::from_secs(30);
+
+/// How long a peer may take for a request, while it answers pings.
+pub const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+
+/// The least deadline of the Raft library: later than those of the transport.
+pub const LIBRARY_WITHIN: Duration = Duration::from_secs(120);
+
+/// Silence of a peer that owes an answer, after which it gets a ping.
+pub const PING_AFTER: Duration = Duration::from_millis(300);
+
+/// Such a silence after which a stream is dropped, on a quick line.
+pub const SILENCE_MAX: Duration = Duration::from_secs(1);
+
+/// Round trips that are added to it: a ping's, and one for a lost packet.
+pub const SILENCE_ROUND_TRIPS: u32 = 2;
+
+/// Bytes a second of the narrowest line. A ping waits behind the requests before it.
+pub const LINE_BYTES_MIN: u64 = 64 << 10;
+
+/// Most time that a lack of processor time adds to a silence.
+pub const LATENESS_MAX: Duration = Duration::from_secs(5);
+
+/// A write of this length counts as stuck, unless the last one was slow too.
+pub const FLUSH_STUCK_AFTER: Duration = Duration::from_millis(2500);
+
+/// How many times as long as the last write the next may take. It can wait for a seal.
+pub const FLUSH_STUCK_FACTOR: u32 = 3;
+
+/// A longer write counts as this long, because it was a stall and says little about the next one.
+pub const FLUSH_COUNTED_MAX: Duration = Duration::from_secs(10);
+
+/// Flushes and round trips in a row that a request may wait for: an election's, and its own.
+pub const REQUEST_STEPS: u32 = 12;
+
+/// Pause before a voter is polled again.
+pub const POLL_PAUSE: Duration = Duration::from_millis(50);
+
+/// How often the wait before a campaign doubles.
+pub const CAMPAIGN_DOUBLINGS_MAX: u64 = 3;
+
+/// Least time between two log lines about one kind of timeout. The metrics count all.
+pub const TIMEOUT_LOG_EVERY: Duration = Duration::from_secs(30);
 
 /// Pause before a peer that could not be reached is tried again.
 pub const DIAL_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long sending and installing one snapshot chunk may take.
-pub const SNAPSHOT_CHUNK_WITHIN: Duration = Duration::from_secs(10);
-
-/// How long a proposal may wait for a leader and then for its commit.
+/// How long a proposal may wait for a leader and then for its commit, in a quick cluster.
 pub const PROPOSE_WITHIN: Duration = Duration::from_secs(5);
-
-/// How long a linearizable read may wait for a leader, its proof and the local apply.
-pub const READ_WITHIN: Duration = Duration::from_secs(5);
 
 /// How long a change of members may take without the learner's catching up.
 pub const MEMBER_WITHIN: Duration = Duration::from_secs(10);
@@ -71,6 +107,9 @@ pub const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Quiet time after a write before it is sealed by another; see the store's notes on damage.
 pub const SEAL_AFTER: Duration = Duration::from_millis(200);
+
+/// The same in flushes. On a slow disk, seals would otherwise delay each step of an election.
+pub const SEAL_AFTER_FLUSHES: u32 = 6;
 
 /// How often the warden looks at leadership.
 pub const WARDEN_CYCLE: Duration = Duration::from_millis(100);

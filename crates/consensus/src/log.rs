@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use openraft::error::{InitializeError, RaftError};
@@ -13,8 +13,9 @@ use quorate_core::NodeId;
 use quorate_core::authority::lease::VotersVersion;
 use serde::Serialize;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::contact::Contacts;
 use crate::error::Error;
 use crate::machine::Machine;
 use crate::members::{LastChange, version};
@@ -23,6 +24,7 @@ use crate::options::{Options, Timing, config};
 use crate::peers::{Dial, Lost, Peers};
 use crate::raft::{Member, Name, Raft, StoreId};
 use crate::store::{self, LogStore};
+use crate::timeouts::Timeout;
 use crate::wire::{Ask, No, Reply};
 use crate::{limits, warden};
 
@@ -78,15 +80,17 @@ impl<M: Machine> Log<M> {
     /// [`Error::InUse`], [`Error::Io`]) or the timing makes no sense.
     pub async fn start(options: Options, dial: Arc<dyn Dial>) -> Result<Self, Error> {
         let config = config(&options)?;
-        let Options { me, store: path, timing, patience, .. } = options;
+        let Options { me, store: path, timing, patience, flush_delay, .. } = options;
         let opening = path.clone();
-        let opened =
+        let mut opened =
             tokio::task::spawn_blocking(move || store::open::<M, Name>(&opening, Name(me)))
                 .await
                 .map_err(|err| io_error(&path, io::Error::other(err)))??;
+        opened.log.flush_delay = flush_delay;
         let (states, indexes) = (opened.machine.states(), opened.machine.indexes());
         let (log, peers) = (opened.log.clone(), Arc::new(Peers::new(dial)));
-        let network = Network { peers: peers.clone(), patience: timing.election_min };
+        let contacts = Arc::<Contacts>::default();
+        let network = Network { peers: peers.clone(), contacts: contacts.clone() };
         let raft = Raft::new(Name(me), Arc::new(config), network, opened.log, opened.machine)
             .await
             .map_err(|err| io_error(&path, io::Error::other(err)))?;
@@ -103,8 +107,8 @@ impl<M: Machine> Log<M> {
             changing: Arc::default(),
             last_change: Mutex::default(),
             reluctant: AtomicBool::new(false),
-            heard: Mutex::new(None),
-            poll: Mutex::default(),
+            contacts,
+            step: Mutex::default(),
             leader: watch::Sender::new(None),
             closed: watch::Sender::new(false),
         });
@@ -129,7 +133,7 @@ impl<M: Machine> Log<M> {
         }
         let mut leader = node.leader.subscribe();
         let leads = leader.wait_for(|leader| *leader == Some(node.me));
-        match timeout_at(Instant::now() + limits::FOUND_WITHIN, leads).await {
+        match timeout_at(Instant::now() + node.stretch(limits::FOUND_WITHIN), leads).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err(Error::unknown("the new cluster did not start in time")),
         }
@@ -165,7 +169,7 @@ impl<M: Machine> Log<M> {
     /// The state, with at least every change that any node had completed before this call.
     pub async fn read(&self) -> Result<Arc<M>, Error> {
         let node = &self.0;
-        let until = Instant::now() + node.patience;
+        let until = Instant::now() + node.stretch(node.patience);
         let ask = |within| Ask::ReadIndex { within };
         let index = match node.ask_leader(ask, node.patience).await? {
             Reply::ReadIndex(index) => index,
@@ -248,9 +252,19 @@ impl<M: Machine> Log<M> {
     /// Campaigns as soon as the other voters may listen, since the leader is known to be gone.
     /// Does nothing on a reluctant node. Returns at once.
     pub fn elect_now(&self) {
-        if !self.0.is_reluctant() {
-            tokio::spawn(campaign(self.0.clone()));
-        }
+        self.0.contacts.set_gone(true);
+    }
+
+    /// Sets how long a round trip and a flush take together in this cluster, and how late a message
+    /// may be because this host lacks processor time. Requests get that much more time.
+    pub fn set_slowness(&self, step: Duration, lateness: Duration) {
+        *self.0.step.lock().unwrap_or_else(PoisonError::into_inner) = step;
+        self.0.peers.set_lateness(lateness);
+    }
+
+    /// How many waits of each kind have ended without an answer.
+    pub fn timeouts(&self) -> Vec<(Timeout, u64)> {
+        self.0.peers.timeouts.totals()
     }
 
     /// Stops taking part, ends all streams and closes the store file.
@@ -292,10 +306,9 @@ pub(crate) struct Node<M: Machine> {
     /// The last change of voters that this process saw.
     pub(crate) last_change: Mutex<LastChange>,
     reluctant: AtomicBool,
-    /// When a leader was last heard.
-    heard: Mutex<Option<Instant>>,
-    /// The poll under way or done: whether it runs, and when a majority last would have listened.
-    poll: Mutex<Poll>,
+    pub(crate) contacts: Arc<Contacts>,
+    /// See [`Log::set_slowness`].
+    step: Mutex<Duration>,
     pub(crate) leader: watch::Sender<Option<NodeId>>,
     closed: watch::Sender<bool>,
 }
@@ -317,31 +330,15 @@ impl<M: Machine> Node<M> {
         self.raft.metrics().borrow().state == ServerState::Leader
     }
 
-    /// Notes that a leader was heard just now.
-    pub(crate) fn hear(&self) {
-        *self.heard.lock().unwrap_or_else(|poisoned| poisoned.into_inner()) = Some(Instant::now());
+    pub(crate) fn is_running(&self) -> bool {
+        self.raft.metrics().borrow().running_state.is_ok()
     }
 
-    pub(crate) fn heard(&self) -> Option<Instant> {
-        *self.heard.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
-    }
-
-    /// Whether a poll may start now; it must end in [`Self::note_poll`].
-    pub(crate) fn begin_poll(&self) -> bool {
-        let mut poll = self.poll.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        !std::mem::replace(&mut poll.running, true)
-    }
-
-    /// Ends a poll. `cleared` is when a majority agreed to listen, if it did.
-    pub(crate) fn note_poll(&self, cleared: Option<Instant>) {
-        let mut poll = self.poll.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        *poll = Poll { running: false, cleared };
-    }
-
-    /// Whether a majority lately agreed to listen.
-    pub(crate) fn cleared(&self) -> bool {
-        let poll = self.poll.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        poll.cleared.is_some_and(|at| at.elapsed() <= self.timing.election_max)
+    /// Extends a request's time by what slow lines, disks and processors add to it.
+    pub(crate) fn stretch(&self, usual: Duration) -> Duration {
+        let step = *self.step.lock().unwrap_or_else(PoisonError::into_inner);
+        let step = step.max(self.log.flushes().took);
+        usual + step * limits::REQUEST_STEPS + self.peers.lateness()
     }
 
     pub(crate) fn stopped(&self) -> No {
@@ -367,16 +364,18 @@ impl<M: Machine> Node<M> {
         ask: impl Fn(Duration) -> Ask<M>,
         within: Duration,
     ) -> Result<Reply<M>, Error> {
+        let within = self.stretch(within);
         let until = Instant::now() + within;
         let mut because = "this node knows no coordinator".to_owned();
         // Whether an attempt may have succeeded unnoticed.
         let mut uncertain = false;
         loop {
             let left = until.saturating_duration_since(Instant::now());
-            if self.closed() || self.raft.metrics().borrow().running_state.is_err() {
+            if self.closed() || !self.is_running() {
                 return Err(self.stopped_error());
             }
             if left.is_zero() {
+                self.peers.timeouts.note(Timeout::Majority, None, within);
                 return Err(if uncertain {
                     Error::Unknown { because }
                 } else {
@@ -448,13 +447,6 @@ impl<M: Machine> Node<M> {
     }
 }
 
-/// The result of asking the other voters before a campaign.
-#[derive(Default)]
-struct Poll {
-    running: bool,
-    cleared: Option<Instant>,
-}
-
 /// How one attempt at the leader ended.
 #[allow(clippy::large_enum_variant)] // passed once, never stored
 enum Attempt<M: Machine> {
@@ -464,42 +456,6 @@ enum Attempt<M: Machine> {
     NotDone(String),
     /// Perhaps with effect.
     Unknown(String),
-}
-
-/// Campaigns until there is a new leader, for as long as an ordinary election may take.
-async fn campaign<M: Machine>(node: Arc<Node<M>>) {
-    let metrics = node.raft.metrics();
-    let (old, rank) = {
-        let seen = metrics.borrow();
-        let gone = seen.current_leader;
-        let before = |voter: &Name| Some(*voter) != gone && voter.0 < node.me;
-        let rank = seen.membership_config.voter_ids().filter(before).count() as u32;
-        (*seen.vote.leader_id(), rank)
-    };
-    // One after the other: candidates that start together take each other's votes away.
-    let turn = node.timing.heartbeat / 2 * rank;
-    // Voters do not listen while they believe in the old leader; they heard it when we did.
-    let listening = node.heard().map_or_else(Instant::now, |heard| heard + node.timing.lease());
-    sleep_until(listening + limits::LEASE_MARGIN + turn).await;
-    let until = Instant::now() + node.timing.election_max;
-    let mut granted = old;
-    while Instant::now() < until && !node.closed() {
-        let (vote, settled) = {
-            let seen = metrics.borrow();
-            let vote = *seen.vote.leader_id();
-            (vote, seen.current_leader.is_some() && vote != old)
-        };
-        if settled {
-            return;
-        }
-        // Another candidate that got this node's vote meanwhile has its chance first.
-        let theirs = vote != granted && vote.voted_for() != Some(Name(node.me));
-        granted = vote;
-        if !theirs && node.would_win().await && node.raft.trigger().elect().await.is_err() {
-            return;
-        }
-        sleep(node.timing.vote_within() + turn).await;
-    }
 }
 
 fn io_error(path: &Path, source: io::Error) -> Error {

@@ -78,7 +78,7 @@ impl<M: Machine> Node<M> {
         if node == self.me {
             return Ok(Some(self.store));
         }
-        let within = limits::DIAL_WITHIN.min(until - Instant::now());
+        let within = until - Instant::now();
         match self.peers.ask(node, None, Ask::Identify, Vec::new(), within).await {
             Ok(Reply::Identity { node: name, store }) if name == node => Ok(Some(store)),
             Ok(Reply::Identity { node: name, .. }) => {

@@ -1,7 +1,6 @@
 //! The Raft library's network over [`Peers`].
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use openraft::AnyError;
 use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, Unreachable};
@@ -12,6 +11,7 @@ use openraft::raft::{
 };
 use quorate_core::NodeId;
 
+use crate::contact::Contacts;
 use crate::limits;
 use crate::machine::Machine;
 use crate::peers::Peers;
@@ -21,8 +21,7 @@ use crate::wire::{Ask, No, Reply};
 /// Makes a [`Client`] for each task of the library that talks to a peer.
 pub(crate) struct Network<M: Machine> {
     pub(crate) peers: Arc<Peers<M>>,
-    /// How long a stream may be silent while an answer is due.
-    pub(crate) patience: Duration,
+    pub(crate) contacts: Arc<Contacts>,
 }
 
 /// One task's view of a peer.
@@ -30,7 +29,7 @@ pub(crate) struct Client<M: Machine> {
     peers: Arc<Peers<M>>,
     peer: NodeId,
     store: StoreId,
-    patience: Duration,
+    contacts: Arc<Contacts>,
 }
 
 type Failed<E> = RPCError<Name, Member, RaftError<Name, E>>;
@@ -40,8 +39,8 @@ impl<M: Machine> RaftNetworkFactory<Types<M>> for Network<M> {
     type Network = Client<M>;
 
     async fn new_client(&mut self, peer: Name, member: &Member) -> Client<M> {
-        let (peers, patience) = (self.peers.clone(), self.patience);
-        Client { peers, peer: peer.0, store: member.store, patience }
+        let (peers, contacts) = (self.peers.clone(), self.contacts.clone());
+        Client { peers, peer: peer.0, store: member.store, contacts }
     }
 }
 
@@ -50,9 +49,8 @@ impl<M: Machine> Client<M> {
         &self,
         ask: Ask<M>,
         blob: Vec<u8>,
-        within: Duration,
     ) -> Result<Reply<M>, Failed<E>> {
-        match self.peers.ask(self.peer, Some(self.store), ask, blob, within).await {
+        match self.peers.ask(self.peer, Some(self.store), ask, blob, limits::ANSWER_WITHIN).await {
             Ok(Reply::No(no)) => {
                 if let No::Replaced { because, .. } = &no {
                     tracing::warn!(peer = %self.peer, %because, "a node has a new consensus store");
@@ -89,8 +87,13 @@ impl<M: Machine> RaftNetwork<Types<M>> for Client<M> {
         request: AppendEntriesRequest<Types<M>>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Name>, Failed<Never>> {
-        // Longer than the library waits: it gives up on one answer, but the stream stays.
-        let reply = self.ask(Ask::Append(request), Vec::new(), self.patience).await?;
+        self.contacts.note_sent(self.peer);
+        let reply = self.ask(Ask::Append(request), Vec::new()).await?;
+        if let Reply::Append(Ok(answer)) = &reply
+            && !matches!(answer, AppendEntriesResponse::HigherVote(_))
+        {
+            self.contacts.note_confirmed(self.peer);
+        }
         self.answered(match reply {
             Reply::Append(result) => Some(result),
             _ => None,
@@ -104,7 +107,7 @@ impl<M: Machine> RaftNetwork<Types<M>> for Client<M> {
     ) -> Result<InstallSnapshotResponse<Name>, Failed<InstallSnapshotError>> {
         let blob = std::mem::take(&mut request.data);
         let ask = Ask::Snapshot(request);
-        let reply = self.ask(ask, blob, limits::SNAPSHOT_CHUNK_WITHIN).await?;
+        let reply = self.ask(ask, blob).await?;
         self.answered(match reply {
             Reply::Snapshot(result) => Some(result),
             _ => None,
@@ -116,7 +119,7 @@ impl<M: Machine> RaftNetwork<Types<M>> for Client<M> {
         request: VoteRequest<Name>,
         _: RPCOption,
     ) -> Result<VoteResponse<Name>, Failed<Never>> {
-        let reply = self.ask(Ask::Vote(request), Vec::new(), self.patience).await?;
+        let reply = self.ask(Ask::Vote(request), Vec::new()).await?;
         self.answered(match reply {
             Reply::Vote(result) => Some(result),
             _ => None,

@@ -22,6 +22,8 @@ pub struct Options {
     pub compaction: Compaction,
     /// How long `propose` and `read` may wait for a leader and then for a majority.
     pub patience: Duration,
+    /// For tests in virtual time: how much longer each write to the log takes.
+    pub flush_delay: Duration,
 }
 
 impl Options {
@@ -33,6 +35,7 @@ impl Options {
             timing: Timing::default(),
             compaction: Compaction::default(),
             patience: limits::PROPOSE_WITHIN,
+            flush_delay: Duration::ZERO,
         }
     }
 }
@@ -44,8 +47,7 @@ pub struct Timing {
     pub heartbeat: Duration,
     /// No node campaigns before it has heard nothing for this long. More than two heartbeats.
     pub election_min: Duration,
-    /// Every willing voter campaigns once it has heard nothing for this long (and a tick of one
-    /// and a half heartbeats).
+    /// A leader that was not heard for this long counts as lost.
     pub election_max: Duration,
 }
 
@@ -76,22 +78,30 @@ impl Default for Compaction {
 
 impl Timing {
     /// How long voters refuse a candidate after they heard from a leader.
-    ///
-    /// The library campaigns after this lease *plus* a random time below it, so both are half of
-    /// what the two limits say.
     pub(crate) fn lease(&self) -> Duration {
         self.election_max / 2
     }
 
-    /// How long a candidate waits for votes.
-    pub(crate) fn vote_within(&self) -> Duration {
+    /// The silence after which the first voter campaigns.
+    pub(crate) fn campaign_after(&self) -> Duration {
+        (self.election_min + self.election_max) / 2
+    }
+
+    /// The longest pause between a leader's messages. The library ticks each one and a half
+    /// heartbeats, so a quick cluster needs no pulses.
+    pub(crate) fn pulse_every(&self) -> Duration {
+        self.heartbeat * 2
+    }
+
+    /// The library's least election timeout, which must lie between a heartbeat and the lease.
+    fn library_timeout(&self) -> Duration {
         self.election_min / 2
     }
 
     fn check(&self) -> Result<(), Error> {
         let because = if self.heartbeat < Duration::from_millis(1) {
             "the Raft heartbeat interval is below 1 ms"
-        } else if self.vote_within() <= self.heartbeat {
+        } else if self.library_timeout() <= self.heartbeat {
             "election_min must be more than two Raft heartbeat intervals"
         } else if self.election_max < self.election_min + Duration::from_millis(4) {
             "election_max must be above election_min"
@@ -110,9 +120,10 @@ pub(crate) fn config(options: &Options) -> Result<Config, Error> {
     Config {
         cluster_name: "quorate".to_owned(),
         heartbeat_interval: millis(timing.heartbeat),
-        election_timeout_min: millis(timing.vote_within()),
+        election_timeout_min: millis(timing.library_timeout()),
         election_timeout_max: millis(timing.lease()),
-        install_snapshot_timeout: millis(limits::SNAPSHOT_CHUNK_WITHIN),
+        install_snapshot_timeout: millis(limits::LIBRARY_WITHIN),
+        enable_elect: false,
         snapshot_max_chunk_size: limits::SNAPSHOT_CHUNK_BYTES,
         max_payload_entries: limits::BATCH_ENTRIES_MAX,
         snapshot_policy: SnapshotPolicy::LogsSinceLast(compaction.snapshot_every.max(1)),

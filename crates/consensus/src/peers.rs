@@ -1,8 +1,10 @@
 //! Requests to other nodes: one persistent stream per peer, shared by all requests.
 //!
 //! Each peer has a task of its own that dials, writes and reads, so a peer that hangs delays
-//! nobody else. A stream on which an answer is overdue and nothing at all has arrived since is
-//! dropped, and the next request dials again.
+//! nobody else. A request's time begins when it is sent, not while its stream is dialled.
+//!
+//! Slow is not dead: a peer that owes an answer gets pings, which it answers from memory. Only if
+//! nothing at all arrives is its stream dropped, and the next request dials again.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::Future;
@@ -13,12 +15,13 @@ use std::time::Duration;
 
 use quorate_core::NodeId;
 use tokio::io::{ReadHalf, WriteHalf};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::limits;
 use crate::machine::Machine;
-use crate::raft::StoreId;
+use crate::raft::{Name, StoreId, Vote};
+use crate::timeouts::{Timeout, Timeouts};
 use crate::wire::{self, Ask, AskEnvelope, Frame, Reply, ReplyEnvelope, Stream, VERSION};
 
 /// The result of [`Dial::dial`].
@@ -27,6 +30,7 @@ pub type Dialling = Pin<Box<dyn Future<Output = io::Result<Box<dyn Stream>>> + S
 /// How streams to other nodes are made. The stream must already be authenticated as the peer's.
 pub trait Dial: Send + Sync + 'static {
     /// Opens a consensus stream to `peer`, whose [`serve`](crate::Log::serve) handles it.
+    /// Fails with [`io::ErrorKind::TimedOut`] if the peer is silent.
     fn dial(&self, peer: NodeId) -> Dialling;
 }
 
@@ -45,23 +49,47 @@ pub(crate) enum Lost {
 pub(crate) struct Peers<M: Machine> {
     dial: Arc<dyn Dial>,
     links: Mutex<HashMap<NodeId, mpsc::Sender<Job<M>>>>,
+    lateness: watch::Sender<Duration>,
+    pub(crate) timeouts: Arc<Timeouts>,
 }
 
 struct Job<M: Machine> {
     store: Option<StoreId>,
     ask: Ask<M>,
     blob: Vec<u8>,
-    /// By when an answer is overdue.
-    due: Instant,
+    pulse: Option<Vote<Name>>,
+    /// The time for the answer, from when the request is sent.
+    within: Duration,
     answer: oneshot::Sender<Result<Reply<M>, Lost>>,
+}
+
+type Answered<M> = oneshot::Receiver<Result<Reply<M>, Lost>>;
+
+impl<M: Machine> Job<M> {
+    /// A request that every release answers from memory.
+    fn ping() -> (Self, Answered<M>) {
+        let (answer, answered) = oneshot::channel();
+        let (ask, within) = (Ask::Identify, limits::ANSWER_WITHIN);
+        (Self { store: None, ask, blob: Vec::new(), pulse: None, within, answer }, answered)
+    }
 }
 
 impl<M: Machine> Peers<M> {
     pub(crate) fn new(dial: Arc<dyn Dial>) -> Self {
-        Self { dial, links: Mutex::new(HashMap::new()) }
+        let (links, lateness, timeouts) = Default::default();
+        Self { dial, links, lateness, timeouts }
     }
 
-    /// Asks a peer and waits for the answer, at most `within`.
+    /// How late a message may be, because this host lacks processor time.
+    pub(crate) fn lateness(&self) -> Duration {
+        *self.lateness.borrow()
+    }
+
+    pub(crate) fn set_lateness(&self, lateness: Duration) {
+        self.lateness.send_replace(lateness.min(limits::LATENESS_MAX));
+    }
+
+    /// Asks a peer and waits for the answer, at most `within` after the request was sent.
     pub(crate) async fn ask(
         &self,
         peer: NodeId,
@@ -71,8 +99,22 @@ impl<M: Machine> Peers<M> {
         within: Duration,
     ) -> Result<Reply<M>, Lost> {
         let (answer, answered) = oneshot::channel();
-        let due = Instant::now() + within;
-        let job = Job { store, ask, blob, due, answer };
+        self.submit(peer, Job { store, ask, blob, pulse: None, within, answer }, answered).await
+    }
+
+    /// Sends a [pulse](crate::contact). Returns whether the peer accepted it.
+    pub(crate) async fn pulse(&self, peer: NodeId, store: StoreId, vote: Vote<Name>) -> bool {
+        let (ping, answered) = Job::ping();
+        let job = Job { store: Some(store), pulse: Some(vote), ..ping };
+        matches!(self.submit(peer, job, answered).await, Ok(Reply::Pulse { follows: true }))
+    }
+
+    async fn submit(
+        &self,
+        peer: NodeId,
+        job: Job<M>,
+        answered: Answered<M>,
+    ) -> Result<Reply<M>, Lost> {
         if let Err(err) = self.link(peer).try_send(job) {
             let text = match err {
                 mpsc::error::TrySendError::Full(_) => "too many requests are waiting for the node",
@@ -80,13 +122,9 @@ impl<M: Machine> Peers<M> {
             };
             return Err(Lost::NotSent(io::Error::other(text)));
         }
-        match tokio::time::timeout_at(due, answered).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) => Err(Lost::NoAnswer(io::ErrorKind::ConnectionAborted.into())),
-            // The request may still sit in the queue; claiming that it was not sent would be a
-            // guess.
-            Err(_) => Err(Lost::NoAnswer(io::ErrorKind::TimedOut.into())),
-        }
+        answered
+            .await
+            .unwrap_or_else(|_| Err(Lost::NoAnswer(io::ErrorKind::ConnectionAborted.into())))
     }
 
     /// Ends all streams.
@@ -100,18 +138,20 @@ impl<M: Machine> Peers<M> {
 
     fn link(&self, peer: NodeId) -> mpsc::Sender<Job<M>> {
         let mut links = self.lock();
-        let link = links.entry(peer).or_insert_with(|| spawn(peer, self.dial.clone()));
+        let link = links.entry(peer).or_insert_with(|| self.spawn(peer));
         if link.is_closed() {
-            *link = spawn(peer, self.dial.clone());
+            *link = self.spawn(peer);
         }
         link.clone()
     }
-}
 
-fn spawn<M: Machine>(peer: NodeId, dial: Arc<dyn Dial>) -> mpsc::Sender<Job<M>> {
-    let (jobs, incoming) = mpsc::channel(limits::PEER_QUEUE_MAX);
-    tokio::spawn(Link { peer, dial, jobs: incoming, reachable: true }.run());
-    jobs
+    fn spawn(&self, peer: NodeId) -> mpsc::Sender<Job<M>> {
+        let (sender, jobs) = mpsc::channel(limits::PEER_QUEUE_MAX);
+        let (dial, timeouts) = (self.dial.clone(), self.timeouts.clone());
+        let lateness = self.lateness.subscribe();
+        tokio::spawn(Link { peer, dial, jobs, lateness, timeouts, reachable: true }.run());
+        sender
+    }
 }
 
 /// The task of one peer.
@@ -119,6 +159,8 @@ struct Link<M: Machine> {
     peer: NodeId,
     dial: Arc<dyn Dial>,
     jobs: mpsc::Receiver<Job<M>>,
+    lateness: watch::Receiver<Duration>,
+    timeouts: Arc<Timeouts>,
     /// Whether the last attempt succeeded, so that only changes are logged.
     reachable: bool,
 }
@@ -126,18 +168,23 @@ struct Link<M: Machine> {
 impl<M: Machine> Link<M> {
     async fn run(mut self) {
         while let Some(job) = self.jobs.recv().await {
-            // The time limit includes dialling: the caller may have given up.
+            // The caller may have given up.
             if job.answer.is_closed() {
                 continue;
             }
+            let began = Instant::now();
             match self.connect().await {
                 Ok(stream) => {
                     self.reachable = true;
                     tracing::debug!(peer = %self.peer, "consensus stream opened");
-                    let end = Connection::open(self.peer, stream).run(job, &mut self.jobs).await;
+                    let connection = Connection::open(&self, stream, began.elapsed());
+                    let end = connection.run(job, &mut self.jobs).await;
                     tracing::debug!(peer = %self.peer, reason = %end, "consensus stream ended");
                 }
                 Err(err) => {
+                    if err.kind() == io::ErrorKind::TimedOut {
+                        self.timeouts.note(Timeout::Dial, Some(self.peer), began.elapsed());
+                    }
                     if std::mem::replace(&mut self.reachable, false) {
                         tracing::info!(peer = %self.peer, error = %err, "cannot reach peer");
                     }
@@ -172,22 +219,40 @@ struct Connection<M: Machine> {
     frames: mpsc::Receiver<io::Result<Frame>>,
     waiting: BTreeMap<u64, Waiting<M>>,
     next: u64,
-    /// When something last arrived.
+    /// When something last arrived, or else when the peer began to owe an answer.
     heard: Instant,
+    /// When a request was last sent.
+    sent: Instant,
+    /// The quickest answer so far. The time of dialling stands in for the first.
+    round_trip: Duration,
+    lateness: watch::Receiver<Duration>,
+    timeouts: Arc<Timeouts>,
 }
 
 struct Waiting<M: Machine> {
+    bytes: u64,
     sent: Instant,
     due: Instant,
     answer: oneshot::Sender<Result<Reply<M>, Lost>>,
 }
 
 impl<M: Machine> Connection<M> {
-    fn open(peer: NodeId, stream: Box<dyn Stream>) -> Self {
+    fn open(link: &Link<M>, stream: Box<dyn Stream>, dialling: Duration) -> Self {
         let (reader, writer) = tokio::io::split(stream);
         let (sender, frames) = mpsc::channel(limits::SERVE_INFLIGHT_MAX);
         tokio::spawn(read_all(reader, sender));
-        Self { peer, writer, frames, waiting: BTreeMap::new(), next: 0, heard: Instant::now() }
+        Self {
+            peer: link.peer,
+            writer,
+            frames,
+            waiting: BTreeMap::new(),
+            next: 0,
+            heard: Instant::now(),
+            sent: Instant::now(),
+            round_trip: dialling,
+            lateness: link.lateness.clone(),
+            timeouts: link.timeouts.clone(),
+        }
     }
 
     /// Serves requests until the stream ends. Returns why it did.
@@ -199,12 +264,10 @@ impl<M: Machine> Connection<M> {
             {
                 break err;
             }
-            let overdue = self.overdue();
+            let check = self.next_check();
             tokio::select! {
-                next = jobs.recv() => match next {
-                    Some(next) => job = Some(next),
-                    None => break io::Error::other("this node is stopping"),
-                },
+                // After a pause of this process, answers count before their deadlines.
+                biased;
                 frame = self.frames.recv() => match frame {
                     Some(Ok(frame)) => {
                         if let Err(err) = self.receive(frame) {
@@ -214,11 +277,20 @@ impl<M: Machine> Connection<M> {
                     Some(Err(err)) => break err,
                     None => break io::ErrorKind::UnexpectedEof.into(),
                 },
-                () = sleep_until(overdue.unwrap_or_else(Instant::now)), if overdue.is_some() => {
-                    break io::ErrorKind::TimedOut.into();
+                () = sleep_until(check.unwrap_or_else(Instant::now)), if check.is_some() => {
+                    if let Err(err) = self.check().await {
+                        break err;
+                    }
                 }
+                next = jobs.recv() => match next {
+                    Some(next) => job = Some(next),
+                    None => break io::Error::other("this node is stopping"),
+                },
             }
         };
+        if end.kind() == io::ErrorKind::TimedOut {
+            self.timeouts.note(Timeout::Request, Some(self.peer), self.heard.elapsed());
+        }
         for (_, waiting) in std::mem::take(&mut self.waiting) {
             let copy = io::Error::new(end.kind(), end.to_string());
             let _ = waiting.answer.send(Err(Lost::NoAnswer(copy)));
@@ -227,13 +299,13 @@ impl<M: Machine> Connection<M> {
     }
 
     async fn send(&mut self, job: Job<M>) -> io::Result<()> {
-        let Job { store, ask, blob, due, answer } = job;
+        let Job { store, ask, blob, pulse, within, answer } = job;
         if answer.is_closed() {
             return Ok(());
         }
         let id = self.next;
         self.next += 1;
-        let envelope = AskEnvelope { v: VERSION, id, to: self.peer, store, ask };
+        let envelope = AskEnvelope { v: VERSION, id, to: self.peer, store, ask, pulse };
         let frame = match wire::encode(&envelope, blob) {
             Ok(frame) if frame.json.len() <= limits::MESSAGE_BYTES_MAX => frame,
             Ok(_) => {
@@ -245,8 +317,14 @@ impl<M: Machine> Connection<M> {
                 return Ok(());
             }
         };
-        self.waiting.insert(id, Waiting { sent: Instant::now(), due, answer });
-        match tokio::time::timeout_at(due, wire::send(&mut self.writer, &frame)).await {
+        self.sent = Instant::now();
+        if self.waiting.is_empty() {
+            self.heard = self.sent;
+        }
+        let bytes = (frame.json.len() + frame.blob.len()) as u64;
+        self.waiting
+            .insert(id, Waiting { bytes, sent: self.sent, due: self.sent + within, answer });
+        match timeout(self.silence_max(), wire::send(&mut self.writer, &frame)).await {
             Ok(result) => result,
             Err(_) => Err(io::ErrorKind::TimedOut.into()),
         }
@@ -256,17 +334,47 @@ impl<M: Machine> Connection<M> {
         self.heard = Instant::now();
         let ReplyEnvelope { id, reply, .. } = wire::decode(&frame.json)?;
         if let Some(waiting) = self.waiting.remove(&id) {
+            self.round_trip = self.round_trip.min(waiting.sent.elapsed());
             let _ = waiting.answer.send(Ok(reply));
         }
         Ok(())
     }
 
-    /// When to give the stream up: an answer is overdue and nothing has arrived since it was
-    /// asked for.
-    fn overdue(&mut self) -> Option<Instant> {
-        let heard = self.heard;
-        self.waiting.retain(|_, waiting| !waiting.answer.is_closed() || waiting.sent >= heard);
-        self.waiting.values().filter(|w| w.sent >= heard).map(|w| w.due).min()
+    fn silence_max(&self) -> Duration {
+        let bytes: u64 = self.waiting.values().map(|waiting| waiting.bytes).sum();
+        let transfer = Duration::from_millis(bytes * 1000 / limits::LINE_BYTES_MIN);
+        let line = self.round_trip * limits::SILENCE_ROUND_TRIPS + transfer;
+        limits::SILENCE_MAX + line + *self.lateness.borrow()
+    }
+
+    fn next_ping(&self) -> Instant {
+        self.heard.max(self.sent) + limits::PING_AFTER + self.round_trip
+    }
+
+    /// When [`Self::check`] has something to do. `None` while the peer owes no answer.
+    fn next_check(&self) -> Option<Instant> {
+        let due = self.waiting.values().map(|waiting| waiting.due).min()?;
+        Some(due.min(self.next_ping()).min(self.heard + self.silence_max()))
+    }
+
+    /// Ends overdue requests, and pings a quiet peer. Fails if the peer is silent.
+    async fn check(&mut self) -> io::Result<()> {
+        let now = Instant::now();
+        if now >= self.heard + self.silence_max() {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        let all = std::mem::take(&mut self.waiting).into_iter();
+        let (overdue, waiting): (BTreeMap<_, _>, _) = all.partition(|(_, it)| it.due <= now);
+        self.waiting = waiting;
+        for request in overdue.into_values() {
+            self.timeouts.note(Timeout::Request, Some(self.peer), now - request.sent);
+            let _ = request.answer.send(Err(Lost::NoAnswer(io::ErrorKind::TimedOut.into())));
+        }
+        if now >= self.next_ping() {
+            let (ping, _answered) = Job::ping();
+            self.send(ping).await?;
+        }
+        Ok(())
     }
 }
 

@@ -1,74 +1,72 @@
 //! Raft's "pre-vote": a node asks the other voters before it campaigns, so that a node that was cut
 //! off does not disturb the cluster when it returns.
 //!
-//! The Raft library campaigns on a timer. Each campaign raises the Raft term, and a healthy leader
-//! steps down when it learns of a higher one. A node therefore lets the library campaign only after
-//! a majority has reported that it has no leader either, and that this node's log is complete
-//! enough. The poll changes no state, and safety does not depend on it.
+//! Each campaign raises the Raft term, which deposes a healthy leader, and makes the votes for an
+//! earlier campaign useless. A node therefore campaigns only after a majority has reported that it
+//! has no leader either, flushes no vote, and finds this node's log complete enough. The poll
+//! changes no state, and safety does not depend on it.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use openraft::ServerState;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::sleep;
 
+use crate::limits;
 use crate::log::Node;
 use crate::machine::Machine;
 use crate::raft::{LogId, Name};
 use crate::wire::{Ask, Reply};
 
-impl<M: Machine> Node<M> {
-    /// Whether a majority would listen to this node as a candidate now.
-    pub(crate) async fn would_win(&self) -> bool {
-        let members = self.membership();
-        let me = Name(self.me);
-        let mut yes = BTreeSet::from([me]);
-        let last_log = self.log.last();
-        let mut polls = JoinSet::new();
+/// Asks each voter again and again, at that voter's own pace, until it is dropped.
+pub(crate) struct Poll {
+    /// The sets of which each needs a majority: two while the members change.
+    voters: Vec<BTreeSet<Name>>,
+    /// The voters whose last answer was yes.
+    listening: watch::Receiver<BTreeSet<Name>>,
+    _asking: JoinSet<()>,
+}
+
+impl Poll {
+    pub(crate) fn begin<M: Machine>(node: &Node<M>) -> Self {
+        let (members, me, last_log) = (node.membership(), Name(node.me), node.log.last());
+        let (answers, listening) = watch::channel(BTreeSet::from([me]));
+        let mut asking = JoinSet::new();
         for voter in members.voter_ids().filter(|voter| *voter != me) {
             let store = members.get_node(&voter).map(|member| member.store);
-            let (peers, within) = (self.peers.clone(), self.timing.vote_within());
-            polls.spawn(async move {
-                let ask = Ask::Poll { last_log };
-                let reply = peers.ask(voter.0, store, ask, Vec::new(), within).await;
-                matches!(reply, Ok(Reply::Poll { listens: true })).then_some(voter)
+            let (peers, answers) = (node.peers.clone(), answers.clone());
+            asking.spawn(async move {
+                loop {
+                    let (ask, within) = (Ask::Poll { last_log }, limits::ANSWER_WITHIN);
+                    let reply = peers.ask(voter.0, store, ask, Vec::new(), within).await;
+                    answers.send_if_modified(|listening| match reply {
+                        Ok(Reply::Poll { listens: true }) => listening.insert(voter),
+                        Ok(_) | Err(_) => listening.remove(&voter),
+                    });
+                    sleep(limits::POLL_PAUSE).await;
+                }
             });
         }
-        let configs = members.get_joint_config();
-        let won = |yes: &BTreeSet<Name>| {
-            configs.iter().all(|config| config.intersection(yes).count() * 2 > config.len())
-        };
-        while !won(&yes) {
-            match polls.join_next().await {
-                Some(Ok(Some(voter))) => drop(yes.insert(voter)),
-                Some(_) => {}
-                None => return false,
-            }
-        }
-        members.voter_ids().any(|voter| voter == me)
+        Self { voters: members.get_joint_config().clone(), listening, _asking: asking }
     }
 
-    /// Whether this voter would listen to a candidate whose log ends there.
-    pub(crate) fn listens(&self, last_log: Option<LogId<Name>>) -> bool {
-        !self.led() && last_log >= self.log.last()
+    /// Whether a majority would listen to this node as a candidate.
+    pub(crate) fn is_won(&self) -> bool {
+        let listening = self.listening.borrow();
+        self.voters.iter().all(|set| set.intersection(&listening).count() * 2 > set.len())
     }
 
-    /// Whether this node heard a leader within the lease, or is one that a majority heard.
-    pub(crate) fn led(&self) -> bool {
-        let lease = self.timing.lease();
-        let metrics = self.raft.metrics();
-        let seen = metrics.borrow();
-        if seen.state == ServerState::Leader {
-            let silence = seen.millis_since_quorum_ack;
-            return silence.is_some_and(|millis| u128::from(millis) <= lease.as_millis());
+    /// Returns when a voter has changed its answer.
+    pub(crate) async fn changed(&mut self) {
+        if self.listening.changed().await.is_err() {
+            std::future::pending().await
         }
-        self.heard().is_some_and(|heard| heard.elapsed() <= lease)
     }
 }
 
-/// Asks the others, and notes when a majority would listen.
-pub(crate) async fn run<M: Machine>(node: Arc<Node<M>>) {
-    let cleared = node.would_win().await.then(Instant::now);
-    node.note_poll(cleared);
+impl<M: Machine> Node<M> {
+    /// Whether this voter would listen to a candidate whose log ends there.
+    pub(crate) fn listens(&self, last_log: Option<LogId<Name>>) -> bool {
+        self.is_running() && self.unled_for() > self.timing.lease() && last_log >= self.log.last()
+    }
 }

@@ -33,7 +33,7 @@ impl<M: Machine, N: Id> RaftTypeConfig for Types<M, N> {
     type Node = Member;
     type Entry = openraft::Entry<Self>;
     type SnapshotData = Cursor<Vec<u8>>;
-    type AsyncRuntime = openraft::TokioRuntime;
+    type AsyncRuntime = crate::runtime::Patient;
     type Responder = OneshotResponder<Self>;
 }
 

@@ -15,6 +15,7 @@ use crate::limits;
 use crate::log::{Log, Node};
 use crate::machine::Machine;
 use crate::members::replaced;
+use crate::timeouts::Timeout;
 use crate::wire::{self, Ask, AskEnvelope, Frame, No, Reply, ReplyEnvelope, VERSION};
 
 impl<M: Machine> Log<M> {
@@ -70,7 +71,7 @@ async fn write_all<S: AsyncWrite>(mut to: WriteHalf<S>, mut frames: mpsc::Receiv
 
 impl<M: Machine> Node<M> {
     async fn answer(&self, envelope: AskEnvelope<M>, blob: Vec<u8>) -> Reply<M> {
-        let AskEnvelope { to, store, ask, .. } = envelope;
+        let AskEnvelope { to, store, ask, pulse, .. } = envelope;
         if to != self.me {
             let because = format!("the node that answered is {}, not {to}", self.me);
             return Reply::No(No::NotAccepted { because });
@@ -80,7 +81,10 @@ impl<M: Machine> Node<M> {
         {
             return Reply::No(replaced(self.me, joined, self.store));
         }
-        self.perform(ask, blob).await
+        match pulse {
+            Some(vote) => Reply::Pulse { follows: self.take_pulse(&vote) },
+            None => self.perform(ask, blob).await,
+        }
     }
 
     /// Performs a request on this node. Never asks another node.
@@ -90,10 +94,13 @@ impl<M: Machine> Node<M> {
             Ask::Identify => Reply::Identity { node: self.me, store: self.store },
             Ask::Poll { last_log } => Reply::Poll { listens: self.listens(last_log) },
             Ask::Append(request) => {
+                let vote = request.vote;
+                // The library may be flushing, and take the request much later.
+                self.take_pulse(&vote);
                 let result = self.raft.append_entries(request).await;
                 if matches!(&result, Ok(answer) if !matches!(answer, AppendEntriesResponse::HigherVote(_)))
                 {
-                    self.hear();
+                    self.contacts.hear(&vote);
                 }
                 Reply::Append(result)
             }
@@ -103,7 +110,7 @@ impl<M: Machine> Node<M> {
                 let vote = request.vote;
                 let result = self.raft.install_snapshot(request).await;
                 if matches!(&result, Ok(answer) if answer.vote <= vote) {
-                    self.hear();
+                    self.contacts.hear(&vote);
                 }
                 Reply::Snapshot(result)
             }
@@ -122,10 +129,13 @@ impl<M: Machine> Node<M> {
 
     async fn propose_here(&self, command: M::Command, until: Instant) -> Reply<M> {
         let unknown = |because: &str| Reply::No(No::Unknown { because: because.to_owned() });
-        let truncations = self.log.truncations();
+        let (began, truncations) = (Instant::now(), self.log.truncations());
         let result = match timeout_at(until, self.raft.client_write(command)).await {
             Ok(result) => result,
-            Err(_) => return unknown("no majority confirmed the change in time"),
+            Err(_) => {
+                self.peers.timeouts.note(Timeout::Majority, None, began.elapsed());
+                return unknown("no majority confirmed the change in time");
+            }
         };
         match result {
             Ok(written) => match written.data {

@@ -11,6 +11,7 @@ use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{
@@ -19,9 +20,11 @@ use openraft::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 
 use crate::disk::{Contents, Disk, Write, damaged, since, upto};
 use crate::error::Error;
+use crate::flushes::Flushes;
 use crate::limits;
 use crate::machine::Machine;
 use crate::raft::{Entry, Id, LogId, StoreId, Types, Vote};
@@ -62,6 +65,7 @@ pub(crate) fn open<M: Machine, N: Id>(path: &Path, me: N) -> Result<Opened<M, N>
         memory: Arc::new(RwLock::new(memory)),
         truncations: Arc::new(AtomicU64::new(0)),
         saved: machine.saved(),
+        flush_delay: Duration::ZERO,
     };
     Ok(Opened { log, machine, id })
 }
@@ -110,6 +114,9 @@ struct Memory<M: Machine, N: Id> {
     committed: Option<LogId<N>>,
     /// Whether `committed` is newer than on disk.
     committed_unsaved: bool,
+    /// The last vote that this process has begun to write.
+    saving: Option<Vote<N>>,
+    flushes: Flushes,
 }
 
 impl<M: Machine, N: Id> Memory<M, N> {
@@ -134,6 +141,8 @@ impl<M: Machine, N: Id> Memory<M, N> {
             vote: optional(path, contents, VOTE)?,
             committed: optional(path, contents, COMMITTED)?,
             committed_unsaved: false,
+            saving: None,
+            flushes: Flushes::new(Instant::now()),
         })
     }
 
@@ -162,6 +171,8 @@ pub(crate) struct LogStore<M: Machine, N: Id> {
     truncations: Arc<AtomicU64>,
     /// The index of the last entry that a snapshot on disk contains.
     saved: watch::Receiver<Option<u64>>,
+    /// See [`crate::Options::flush_delay`].
+    pub(crate) flush_delay: Duration,
 }
 
 impl<M: Machine, N: Id> Clone for LogStore<M, N> {
@@ -171,6 +182,7 @@ impl<M: Machine, N: Id> Clone for LogStore<M, N> {
             memory: self.memory.clone(),
             truncations: self.truncations.clone(),
             saved: self.saved.clone(),
+            flush_delay: self.flush_delay,
         }
     }
 }
@@ -187,6 +199,16 @@ impl<M: Machine, N: Id> LogStore<M, N> {
         self.memory().last()
     }
 
+    /// This node's vote, which may not be on disk yet.
+    pub(crate) fn newest_vote(&self) -> Option<Vote<N>> {
+        let memory = self.memory();
+        memory.saving.or(memory.vote)
+    }
+
+    pub(crate) fn flushes(&self) -> Flushes {
+        self.memory().flushes
+    }
+
     /// Whether no write waits for its seal.
     pub(crate) fn is_sealed(&self) -> bool {
         self.disk.is_sealed()
@@ -194,7 +216,7 @@ impl<M: Machine, N: Id> LogStore<M, N> {
 
     /// Seals the last write if it is time, in the background.
     pub(crate) fn seal_if_due(&self) {
-        if !self.disk.seal_due() {
+        if !self.disk.seal_due(self.flushes().took) {
             return;
         }
         let disk = self.disk.clone();
@@ -239,7 +261,13 @@ impl<M: Machine, N: Id> LogStore<M, N> {
 
     async fn write(&self, mut write: Write) -> io::Result<()> {
         self.add_committed(&mut write)?;
-        write_blocking(self.disk.clone(), write).await
+        self.memory_mut().flushes.begin(Instant::now());
+        if !self.flush_delay.is_zero() {
+            sleep(self.flush_delay).await;
+        }
+        let written = write_blocking(self.disk.clone(), write).await;
+        self.memory_mut().flushes.end(Instant::now());
+        written
     }
 }
 
@@ -314,6 +342,7 @@ impl<M: Machine, N: Id> RaftLogStorage<Types<M, N>> for LogStore<M, N> {
         let fault = || fault(ErrorSubject::Vote, ErrorVerb::Write);
         let bytes = serde_json::to_vec(vote).map_err(|err| fault()(err.into()))?;
         let write = Write { meta: vec![(VOTE, bytes)], ..Write::default() };
+        self.memory_mut().saving = Some(*vote);
         self.write(write).await.map_err(fault())?;
         self.memory_mut().vote = Some(*vote);
         Ok(())

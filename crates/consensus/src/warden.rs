@@ -11,30 +11,22 @@ use openraft::{ChangeMembers, LogIdOptionExt, RaftMetrics, ServerState};
 use quorate_core::NodeId;
 use tokio::time::{Instant, sleep};
 
+use crate::campaign::Campaigns;
 use crate::limits;
 use crate::log::Node;
 use crate::machine::Machine;
-use crate::poll;
 use crate::raft::{Member, Name};
 
-type Metrics = RaftMetrics<Name, Member>;
+pub(crate) type Metrics = RaftMetrics<Name, Member>;
 
-/// The leader, if one is known to have been there within `fresh`.
-pub(crate) fn believed(
-    metrics: &Metrics,
-    me: NodeId,
-    heard: Option<Duration>,
-    fresh: Duration,
-) -> Option<NodeId> {
+/// The leader, if one is known to have been there lately.
+fn believed<M: Machine>(node: &Node<M>, metrics: &Metrics) -> Option<NodeId> {
     let leader = metrics.current_leader?.0;
-    let age = if leader != me {
-        heard?
-    } else if metrics.membership_config.voter_ids().count() <= 1 {
-        Duration::ZERO
-    } else {
-        Duration::from_millis(metrics.millis_since_quorum_ack?)
+    let age = match leader == node.me {
+        true => node.quorum_age()?,
+        false => node.contacts.heard().filter(|(from, _)| *from == leader)?.1.elapsed(),
     };
-    (age <= fresh).then_some(leader)
+    (age <= node.timing.election_max + node.peers.lateness()).then_some(leader)
 }
 
 /// The input of [`stance`].
@@ -95,6 +87,7 @@ fn stance(view: View) -> Stance {
 /// The loop. Ends with the node.
 pub(crate) async fn run<M: Machine>(node: Weak<Node<M>>) {
     let mut led = Instant::now();
+    let mut campaigns = Campaigns::default();
     let mut handover = (Handover::No, Instant::now());
     let mut metrics = match node.upgrade() {
         Some(node) => node.raft.metrics(),
@@ -110,8 +103,7 @@ pub(crate) async fn run<M: Machine>(node: Weak<Node<M>>) {
             return;
         }
         node.note_voters();
-        let heard = node.heard().map(|at| now - at);
-        let leader = believed(&seen, node.me, heard, node.timing.election_max);
+        let leader = believed(&node, &seen);
         node.leader.send_if_modified(|known| std::mem::replace(known, leader) != leader);
         if leader.is_some() {
             led = now;
@@ -126,13 +118,18 @@ pub(crate) async fn run<M: Machine>(node: Weak<Node<M>>) {
             since: now - handover.1,
         };
         let stance = stance(view);
-        // A node that a leader speaks to needs no poll; the library's own timer is longer still.
-        let led = node.led();
-        if !led && stance.elect && view.voters > 1 && node.begin_poll() {
-            tokio::spawn(poll::run(node.clone()));
+        let is_voter = seen.membership_config.voter_ids().any(|voter| voter.0 == node.me);
+        let mut pause = node.timing.lease();
+        if stance.elect && is_voter && view.voters > 1 && !view.leads {
+            pause = campaigns.step(&node, &seen).await;
+        } else {
+            campaigns.rest();
         }
-        let may = view.voters <= 1 || !led && node.cleared();
-        node.raft.runtime_config().elect(stance.elect && may);
+        if stance.heartbeat {
+            pause = pause.min(node.pulse().unwrap_or(pause));
+        }
+        // A single voter needs no poll, and waits for no votes.
+        node.raft.runtime_config().elect(view.voters <= 1);
         node.raft.runtime_config().heartbeat(stance.heartbeat);
         if stance.handover != handover.0 {
             tracing::info!(
@@ -144,15 +141,14 @@ pub(crate) async fn run<M: Machine>(node: Weak<Node<M>>) {
         finish_change(&node, &seen);
         node.log.seal_if_due();
         // Under a leader, only the end of its lease is not announced by the metrics.
-        let is_settled = led && stance.handover == Handover::No && node.log.is_sealed();
-        let silence = if view.leads { Duration::ZERO } else { heard.unwrap_or_default() };
-        let pause = match is_settled {
-            true => sleep(node.timing.lease().saturating_sub(silence) + limits::LEASE_MARGIN),
-            false => sleep(limits::WARDEN_CYCLE),
-        };
+        let is_led = leader.is_some() && node.unled_for() < node.timing.lease();
+        if !is_led || stance.handover != Handover::No || !node.log.is_sealed() {
+            pause = pause.min(limits::WARDEN_CYCLE);
+        }
         drop(node);
         tokio::select! {
-            () = pause => {}
+            () = sleep(pause) => {}
+            () = campaigns.changed() => {}
             _ = metrics.changed() => {}
         }
     }

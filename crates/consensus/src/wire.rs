@@ -24,7 +24,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::limits;
 use crate::machine::Machine;
-use crate::raft::{LogId, Name, StoreId, Types};
+use crate::raft::{LogId, Name, StoreId, Types, Vote};
 
 /// The version of everything in this file. A stream with another one is closed.
 pub(crate) const VERSION: u32 = 1;
@@ -49,6 +49,9 @@ pub(crate) struct AskEnvelope<M: Machine> {
     /// The store that the receiver joined with; `None` while that is being asked.
     pub(crate) store: Option<StoreId>,
     pub(crate) ask: Ask<M>,
+    /// Makes [`Ask::Identify`] a [pulse](crate::contact). Releases before 0.6.0 ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) pulse: Option<Vote<Name>>,
 }
 
 /// An answer.
@@ -113,6 +116,7 @@ impl<M: Machine> Ask<M> {
 pub(crate) enum Reply<M: Machine> {
     Identity { node: NodeId, store: StoreId },
     Poll { listens: bool },
+    Pulse { follows: bool },
     Append(Result<AppendEntriesResponse<Name>, RaftError<Name>>),
     Vote(Result<VoteResponse<Name>, RaftError<Name>>),
     Snapshot(Result<InstallSnapshotResponse<Name>, RaftError<Name, InstallSnapshotError>>),

@@ -47,7 +47,12 @@ impl Dial for LinkDial {
     fn dial(&self, peer: NodeId) -> Dialling {
         let links = self.0.clone();
         Box::pin(async move {
-            let stream = links.dial(peer, Kind::Consensus).await.map_err(std::io::Error::other)?;
+            let stream = links.dial(peer, Kind::Consensus).await.map_err(|error| match error {
+                quorate_link::Error::TimedOut { .. } => {
+                    std::io::Error::new(std::io::ErrorKind::TimedOut, error)
+                }
+                error => std::io::Error::other(error),
+            })?;
             Ok(Box::new(stream) as Box<dyn quorate_consensus::Stream>)
         })
     }

@@ -5,13 +5,14 @@ use std::future::Future;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_consensus::{Compaction, Dial, Dialling, Error, Log, Machine, Options, Status, Stream};
 use quorate_core::NodeId;
 use serde::{Deserialize, Serialize};
-use tokio::io::DuplexStream;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// Long enough for a machine that builds something else meanwhile.
 pub(crate) const SOON: Duration = Duration::from_secs(20);
@@ -54,6 +55,8 @@ struct Cables {
     cut: HashSet<(NodeId, NodeId)>,
     hung: HashSet<(NodeId, NodeId)>,
     nodes: HashMap<NodeId, Log<Tally>>,
+    /// A cable has the longer round trip of its two nodes.
+    round_trips: HashMap<NodeId, Duration>,
 }
 
 /// The cables of one cluster.
@@ -73,6 +76,9 @@ impl Dial for From {
         let (me, net) = (self.me, self.net.clone());
         Box::pin(async move {
             let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
+            let round_trip = net.round_trip((me, peer));
+            // TCP, TLS and the link's greeting.
+            tokio::time::sleep(3 * round_trip).await;
             let log = {
                 let cables = net.cables.lock().unwrap();
                 if cables.cut.contains(&(me, peer)) {
@@ -82,6 +88,7 @@ impl Dial for From {
             };
             let (near, near_end) = tokio::io::duplex(64 << 10);
             let (far, far_end) = tokio::io::duplex(64 << 10);
+            let far = if round_trip.is_zero() { far } else { delayed(far, round_trip / 2) };
             tokio::spawn(async move { log.serve(far).await });
             tokio::spawn(net.carry((me, peer), near_end, far_end));
             Ok(Box::new(near) as Box<dyn Stream>)
@@ -89,7 +96,40 @@ impl Dial for From {
     }
 }
 
+/// The same stream, at the other end of a long line.
+fn delayed(stream: DuplexStream, one_way: Duration) -> DuplexStream {
+    let (end, inner) = tokio::io::duplex(64 << 10);
+    let ((from_a, to_a), (from_b, to_b)) = (tokio::io::split(stream), tokio::io::split(inner));
+    for (mut from, mut to) in [(from_a, to_b), (from_b, to_a)] {
+        let (line, mut arrivals) = tokio::sync::mpsc::channel(1024);
+        tokio::spawn(async move {
+            let mut chunk = [0; 4096];
+            while let Ok(length @ 1..) = from.read(&mut chunk).await {
+                let _ = line.send((Instant::now() + one_way, chunk[..length].to_vec())).await;
+            }
+        });
+        tokio::spawn(async move {
+            while let Some((due, bytes)) = arrivals.recv().await {
+                tokio::time::sleep_until(due).await;
+                let _ = to.write_all(&bytes).await;
+            }
+            let _ = to.shutdown().await;
+        });
+    }
+    end
+}
+
 impl Net {
+    fn round_trip(&self, (a, b): (NodeId, NodeId)) -> Duration {
+        let cables = self.cables.lock().unwrap();
+        cables.round_trips.get(&a).max(cables.round_trips.get(&b)).copied().unwrap_or_default()
+    }
+
+    /// Sets the round trip of the streams that are opened from now on.
+    pub(crate) fn set_round_trip(&self, node: NodeId, round_trip: Duration) {
+        self.cables.lock().unwrap().round_trips.insert(node, round_trip);
+    }
+
     /// Carries bytes both ways until the cable is cut or an end hangs up.
     async fn carry(self, cable: (NodeId, NodeId), mut a: DuplexStream, mut b: DuplexStream) {
         let mut changed = self.changed.subscribe();
@@ -120,6 +160,7 @@ pub(crate) struct Cluster {
     pub(crate) nodes: BTreeMap<NodeId, Log<Tally>>,
     pub(crate) compaction: Compaction,
     pub(crate) patience: Duration,
+    pub(crate) flush_delay: Duration,
     dir: tempfile::TempDir,
 }
 
@@ -133,6 +174,7 @@ impl Cluster {
             nodes: BTreeMap::new(),
             compaction: Compaction::default(),
             patience: Duration::from_secs(5),
+            flush_delay: Duration::ZERO,
             dir: tempfile::tempdir().unwrap(),
         }
     }
@@ -161,6 +203,7 @@ impl Cluster {
         let mut options = Options::new(me, self.path(number));
         options.compaction = self.compaction;
         options.patience = self.patience;
+        options.flush_delay = self.flush_delay;
         let log = Log::start(options, Arc::new(From { me, net: self.net.clone() })).await?;
         self.net.change(|cables| drop(cables.nodes.insert(me, log.clone())));
         self.nodes.insert(me, log);

@@ -9,3 +9,4 @@ mod harness;
 mod latency;
 mod leaders;
 mod members;
+mod slowness;

@@ -47,6 +47,7 @@ mod process;
 mod redo;
 mod rewind;
 mod rewind_cost;
+mod segment_beginning;
 mod segment_reader;
 mod skipped_timelines;
 mod sql;
@@ -111,6 +112,7 @@ pub use recovery::{
 pub use redo::asks_from;
 pub use rewind::{Rewound, rewind_from, try_rewind};
 pub use rewind_cost::{WriterSizes, copy_is_quicker};
+pub use segment_beginning::stream_start;
 pub use segment_reader::{open_segment, read_seam};
 pub use settings_trial::Trial;
 pub use skipped_timelines::archive_skipped;

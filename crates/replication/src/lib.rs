@@ -28,6 +28,7 @@ mod headroom;
 pub mod limits;
 pub mod local_connection;
 mod local_socket;
+mod prefetch;
 pub mod relay_socket;
 mod rounds;
 #[cfg(feature = "sabotage")]

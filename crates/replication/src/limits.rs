@@ -96,3 +96,6 @@ pub const STREAM_BATCH_BYTES: usize = 64 * 1024;
 pub const HURRY_FOR: Duration = Duration::from_secs(1);
 /// The `wal_sender_timeout` of Quorate's own streams of WAL. The server's value is for users' clients.
 pub const SENDER_TIMEOUT: &str = "10s";
+
+/// Longest answer that is fetched for a walreceiver in advance: a history of 100,000 timelines.
+pub const PREFETCH_BYTES_MAX: usize = 8 << 20;

@@ -11,9 +11,11 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, fchown, l
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use bytes::Bytes;
 use quorate_core::{Lsn, TimelineId};
 use quorate_wire::Splitter;
 use quorate_wire::backend::COPY_DATA;
+use quorate_wire::frame::HEADER;
 use quorate_wire::replication::StatusUpdate;
 use rustix::fs::{Mode, OFlags};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -23,6 +25,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::feedback::Feedback;
+use crate::prefetch::{Prefetched, query};
 use crate::stream::{BoxFuture, BoxStream};
 use crate::{Ceiling, Error, LocalSocket, limits};
 
@@ -35,6 +38,16 @@ pub trait Target: Send + Sync {
     /// The request is passed on afterwards, unless an error ends the tunnel.
     fn asked(&self, _timeline: TimelineId, _from: Lsn) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(std::future::ready(Ok(())))
+    }
+
+    /// Where that stream may begin instead, because the local segment file has the WAL before it.
+    fn stream_start(&self, _timeline: TimelineId, from: Lsn) -> BoxFuture<'_, Lsn> {
+        Box::pin(std::future::ready(from))
+    }
+
+    /// The timeline that the target writes, if the open tunnel leads a walreceiver to a writer.
+    fn writers_timeline(&self) -> Option<TimelineId> {
+        None
     }
 
     /// Runs while a tunnel is open, and is dropped with it.
@@ -297,15 +310,25 @@ async fn left(client: &mut UnixStream, early: &mut Vec<u8>) {
     }
 }
 
-async fn bridge(client: UnixStream, early: &[u8], mut tunnel: BoxStream, target: &dyn Target) {
+/// The way to the client, for the answers of the tunnel and for prefetched ones.
+type ToClient<W> = tokio::sync::Mutex<W>;
+
+async fn bridge(mut client: UnixStream, early: &[u8], mut tunnel: BoxStream, target: &dyn Target) {
     let bridged = async {
-        tunnel.write_all(early).await?;
-        tunnel.flush().await?;
+        let prefetched = match target.writers_timeline() {
+            Some(timeline) => Prefetched::log_in(&mut client, early, &mut tunnel, timeline).await?,
+            None => {
+                tunnel.write_all(early).await?;
+                tunnel.flush().await?;
+                Prefetched::default()
+            }
+        };
         let (from_client, to_client) = tokio::io::split(LocalSocket::new(client)?);
+        let to_client = ToClient::new(to_client);
         let (from_tunnel, to_tunnel) = tokio::io::split(tunnel);
         tokio::select! {
-            passed = pass_requests(from_client, to_tunnel, target) => passed,
-            passed = pass_wal(from_tunnel, to_client, target.ceiling()) => passed,
+            passed = pass_requests(from_client, to_tunnel, (&prefetched, &to_client), target) => passed,
+            passed = pass_wal(from_tunnel, &to_client, target.ceiling()) => passed,
         }
     };
     if let Err(error) = bridged.await {
@@ -317,6 +340,7 @@ async fn bridge(client: UnixStream, early: &[u8], mut tunnel: BoxStream, target:
 async fn pass_requests(
     mut from: impl AsyncRead + Unpin,
     mut tunnel: impl AsyncWrite + Unpin,
+    (prefetched, to_client): (&Prefetched, &ToClient<impl AsyncWrite + Unpin>),
     target: &dyn Target,
 ) -> io::Result<()> {
     let mut buffer = vec![0; limits::FEEDBACK_CHUNK];
@@ -335,8 +359,18 @@ async fn pass_requests(
         if chunk.is_empty() {
             return tunnel.shutdown().await;
         }
+        if let Some(answer) = prefetched.answer(chunk) {
+            let mut client = to_client.lock().await;
+            client.write_all(&answer).await?;
+            client.flush().await?;
+            continue;
+        }
         if let Some((timeline, from)) = asked_for(chunk) {
             target.asked(timeline, from).await?;
+            let start = target.stream_start(timeline, from).await;
+            let later = starting_at(chunk, start).filter(|_| start != from);
+            to.pass(later.as_deref().unwrap_or(chunk)).await.map_err(io::Error::other)?;
+            continue;
         }
         let Some(report) = single_report(chunk) else {
             to.pass(chunk).await.map_err(io::Error::other)?;
@@ -365,12 +399,13 @@ fn single_report(chunk: &[u8]) -> Option<StatusUpdate> {
 /// Copies all bytes until the tunnel ends. The ceiling learns of each piece of WAL before it passes.
 async fn pass_wal(
     mut from: impl AsyncRead + Unpin,
-    mut to: impl AsyncWrite + Unpin,
+    to: &ToClient<impl AsyncWrite + Unpin>,
     ceiling: Option<&Ceiling>,
 ) -> io::Result<()> {
     let (mut chunk, mut stream) = (vec![0; limits::WAL_CHUNK], Splitter::new());
     loop {
         let n = from.read(&mut chunk).await?;
+        let mut to = to.lock().await;
         if n == 0 {
             return to.shutdown().await;
         }
@@ -386,6 +421,14 @@ async fn pass_wal(
 /// that a query is a chunk by itself.
 fn asked_for(chunk: &[u8]) -> Option<(TimelineId, Lsn)> {
     start_replication(chunk.strip_prefix(b"Q")?.get(4..)?)
+}
+
+/// The same request with another position.
+fn starting_at(request: &[u8], start: Lsn) -> Option<Bytes> {
+    let text = std::str::from_utf8(request.get(HEADER..)?.strip_suffix(b"\0")?).ok()?;
+    let (before, timeline) = text.split_once(" TIMELINE ")?;
+    let (command, _) = before.rsplit_once(' ')?;
+    Some(query(&format!("{command} {start} TIMELINE {timeline}")))
 }
 
 /// Timeline and position of a walreceiver's `START_REPLICATION … 0/1800000 TIMELINE n`.

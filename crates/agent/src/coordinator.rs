@@ -55,7 +55,7 @@ pub async fn run(node: Arc<Node>) {
 ///
 /// The writer should not lead: then a failover need not wait for an election of consensus. A node
 /// that cannot hear the writer should not lead either, if another voter can hear it. Nor should a
-/// node with a bad disk, because every change waits for the leader's.
+/// node with a bad disk, because every change waits for the leader's, unless no other is better.
 fn choose_leader(node: &Node, led_by: Option<NodeId>) {
     let parts = &node.parts;
     let state = parts.consensus.state();
@@ -74,8 +74,16 @@ fn choose_leader(node: &Node, led_by: Option<NodeId>) {
             && !peers.get(&w).is_some_and(fresh)
             && peers.iter().any(|(n, p)| *n != parts.me && *n != w && hears_writer(p, w))
     });
-    let has_bad_disk = parts.health.symptoms().has_bad_disk();
-    parts.consensus.reluctant(writer == Some(parts.me) || cannot_hear_writer || has_bad_disk);
+    let has_good_disk = |(name, peer): (&NodeId, &Peer)| {
+        let is_good = peer.status.as_ref().is_some_and(|it| !it.symptoms.has_bad_disk());
+        is_good && fresh(peer) && writer != Some(*name)
+    };
+    let symptoms = parts.health.symptoms();
+    let has_worse_disk =
+        symptoms.disk_error.is_some() || symptoms.has_bad_disk() && peers.iter().any(has_good_disk);
+    // A winner hands over only when it serves, because its promotion needs a coordinator.
+    let writes = node.serves(&state).is_some();
+    parts.consensus.reluctant(writes || cannot_hear_writer || has_worse_disk);
     let gone = |n: NodeId| peers.get(&n).is_some_and(|p| p.gone);
     if led_by.is_some_and(gone) {
         parts.consensus.elect_now();

@@ -13,9 +13,12 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use quorate_core::NodeId;
 use quorate_core::disk::Mark;
+use quorate_core::slowness::Lasting;
 use quorate_link::{Disks, Sighting};
 use serde::{Deserialize, Serialize};
 
@@ -51,11 +54,23 @@ pub fn start(path: PathBuf, disks: Disks) -> io::Result<()> {
         move || {
             loop {
                 std::thread::sleep(DISK_TICK_EVERY);
+                let began = Instant::now();
                 failing = ticker.tick_or_warn(failing);
+                ticks().note(began.elapsed());
             }
         },
     ))?;
     Ok(())
+}
+
+/// How long a flush in the node's directory takes. Each tick makes one, also on a witness.
+pub(crate) fn flush_time() -> Duration {
+    ticks().get()
+}
+
+fn ticks() -> MutexGuard<'static, Lasting> {
+    static TICKS: LazyLock<Mutex<Lasting>> = LazyLock::new(Mutex::default);
+    TICKS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct Ticker {

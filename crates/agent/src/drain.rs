@@ -136,7 +136,8 @@ pub async fn hold_when_quiet<E>(
     while !patience.left().is_zero() {
         // A server that does not answer finishes no transactions.
         let Some(mut long) = busy(node).await else { break };
-        long.retain(|session| session.age >= LONG_TRANSACTION);
+        let slowness = node.slowness();
+        long.retain(|session| session.age >= slowness.stretch(LONG_TRANSACTION));
         if !long.is_empty()
             || successor_reads(node) == StandbyReads::Long
             || clock::now() < next_hold
@@ -145,7 +146,8 @@ pub async fn hold_when_quiet<E>(
             continue;
         }
         let held = hold(true)?;
-        if timeout(CALM_WAIT, calm(node, Duration::MAX)).await.is_ok()
+        let limit = slowness.stretch(CALM_WAIT).min(hold_max.max(CALM_WAIT));
+        if timeout(limit, calm(node, Duration::MAX)).await.is_ok()
             && successor_reads(node) == StandbyReads::Finished
         {
             return Ok(held);
@@ -162,7 +164,7 @@ pub async fn hold_when_quiet<E>(
 /// checks in a row must agree, because a request may still be on its way.
 async fn calm(node: &Node, age_max: Duration) {
     let began = Instant::now();
-    while !gateways_hold(node) && began.elapsed() < CONFIRM_WAIT {
+    while !gateways_hold(node) && began.elapsed() < CONFIRM_WAIT + node.slowness().round_trip {
         sleep(CALM_POLL).await;
     }
     while successor_reads(node) == StandbyReads::Possible {
@@ -206,7 +208,7 @@ pub(crate) async fn watch_reads(node: Arc<Node>) {
         while is_planned(&node.parts.consensus.state()) {
             let is_held = changes.borrow_and_update().holds_clients;
             let reads = match busy(&node).await.unwrap_or_default().iter().map(|it| it.age).max() {
-                Some(age) if age >= LONG_TRANSACTION => StandbyReads::Long,
+                Some(age) if age >= node.slowness().stretch(LONG_TRANSACTION) => StandbyReads::Long,
                 None if is_held => StandbyReads::Finished,
                 Some(_) | None => StandbyReads::Possible,
             };
@@ -224,7 +226,7 @@ pub async fn finish_reads(node: &Node, work: &str) {
         return;
     }
     let patience = Patience::new(node);
-    sleep(NEWS_WAIT).await;
+    sleep(NEWS_WAIT + node.slowness().round_trip).await;
     while let Some(busy) = busy(node).await.filter(|busy| !busy.is_empty()) {
         if patience.left().is_zero() {
             name_ended(node, work, &busy).await;

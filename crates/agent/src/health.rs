@@ -243,6 +243,10 @@ impl Pulse for Health {
         self.look(|t, _| t.symptoms().patience())
     }
 
+    fn is_idle(&self) -> bool {
+        self.idle.is_idle()
+    }
+
     fn filler(&self) -> Option<u8> {
         Some(b' ')
     }

@@ -93,7 +93,12 @@ impl Idle {
 
 fn is_sound(status: &NodeStatus) -> bool {
     let is_short = |ms: u64| Duration::from_millis(ms) < IDLE_DELAY_MAX;
-    let healthy = Symptoms { coordinator: status.symptoms.coordinator, ..Symptoms::default() };
+    let healthy = Symptoms {
+        coordinator: status.symptoms.coordinator,
+        flush_ms: status.symptoms.flush_ms,
+        round_trips_ms: status.symptoms.round_trips_ms.clone(),
+        ..Symptoms::default()
+    };
     let has_no_backlog = |writer: &WriterStatus| {
         let are_current = writer.lags.values().all(|lag| lag.bytes == 0 && lag.broken_ms.is_none());
         writer.serving && writer.leased && are_current && !writer.replay.pace.is_on()

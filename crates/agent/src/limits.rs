@@ -36,6 +36,8 @@ pub const SILENCE_LOOK: Duration = Duration::from_millis(200);
 pub const SLOW_ANSWER_KEPT: Duration = Duration::from_secs(10);
 /// Time between two measurements of the node's symptoms.
 pub const SYMPTOMS_EVERY: Duration = Duration::from_millis(250);
+/// Shorter round trips and flushes are left out of a report: they are mostly noise.
+pub const SLOWNESS_REPORTED_MIN: Duration = Duration::from_millis(2);
 /// How long every write must fail before the disk counts as failed: three probes.
 pub const DISK_FAILED_AFTER: Duration = Duration::from_millis(500);
 /// How long every write must be slow before the disk counts as slow. A checkpoint delays only some.

@@ -12,6 +12,7 @@ use quorate_core::combinations::{self, Checked, Operation};
 use quorate_core::coordinator::ClusterView;
 use quorate_core::findings::{Knowledge, findings};
 use quorate_core::forecast::forecast;
+use quorate_core::slowness::Slowness;
 use quorate_core::state::{Change, Command, NodeKind, State, WallMillis};
 use quorate_core::status::{NodeStatus, WriterStatus};
 use quorate_core::{Answer, Because, NodeId, Term, compatibility, observed};
@@ -177,9 +178,9 @@ impl Node {
         change: impl FnOnce(&mut quorate_core::document::Document),
     ) -> Result<(), String> {
         let state = self.parts.consensus.state();
-        let mut document = state.document();
+        let mut document = state.document_copy();
         change(&mut document);
-        if document == state.document() {
+        if document == *state.document() {
             return Ok(());
         }
         self.commit(Change::SetDocument { expect_version: state.document_version(), document })
@@ -253,6 +254,11 @@ impl Node {
         let peers = parts.health.peers();
         let now = clock::now();
         decide(&ClusterView { me: parts.me, now, state: &state, voters: &voters, peers: &peers })
+    }
+
+    /// How slow the cluster's lines and disks are.
+    pub fn slowness(&self) -> Slowness {
+        self.symptoms.slowness()
     }
 
     /// The cluster as this node sees it.

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use crate::database::{Database, Part};
+use crate::dial_ahead;
 use crate::follow::{self, FromSource};
 use crate::limits::JOB_RETRY;
 use crate::new_data::{clone, install, rewind};
@@ -212,6 +213,11 @@ async fn promise(node: &Arc<Node>, memory: &mut Memory, term: Term) {
         memory.promise = quorate_core::node::Promise::Kept(term);
         return;
     }
+    if node.parts.database.is_some() && node.slowness().round_trip >= dial_ahead::ROUND_TRIP_MIN {
+        let cohort = node.parts.consensus.state().authority.cohort();
+        let others = cohort.into_iter().filter(|other| *other != node.parts.me);
+        memory.dialled = dial_ahead::dial(&node.parts.links, others);
+    }
     let shared = Arc::clone(node);
     let written = tokio::task::spawn_blocking(move || shared.parts.promise.write(term)).await;
     match written {
@@ -269,6 +275,7 @@ fn follow(node: &Arc<Node>, memory: &mut Memory, from: NodeId, term: Term) {
         database: Arc::clone(database),
         news: memory.feed_news.clone(),
         timelines: Mutex::default(),
+        dialled: Mutex::new(std::mem::take(&mut memory.dialled).remove(&from)),
     };
     node.following.forget_feed();
     database.feed.set_target(Some(match is_source {

@@ -1,6 +1,6 @@
 //! The loop of a node: gather, decide, perform, wait.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_core::authority::lease::Voters;
@@ -15,6 +15,7 @@ use quorate_link::clock;
 use quorate_postgres::{Promoted, history as timeline_history};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::dial_ahead::Dialled;
 use crate::limits::{
     CONFIRM_RETRY, CYCLE, IDLE_SUSPECT_MIN, LEASE_LOOK, MESSAGES_MAX, PROBE_GRACE, REJOIN_WAIT,
     YIELD,
@@ -45,6 +46,8 @@ pub struct Memory {
     trouble: Option<String>,
     /// The WAL stream of the local standby.
     pub feed: Feed,
+    /// Streams to the possible winners of the present term.
+    pub dialled: BTreeMap<NodeId, Dialled>,
     /// Receives reports of the WAL stream.
     pub feed_news: mpsc::Sender<FeedNews>,
     /// Chooses the node from which the local standby streams.
@@ -108,6 +111,7 @@ pub async fn run(node: Arc<Node>, mut orders: mpsc::Receiver<Order>) -> std::io:
     quorate_tasks::spawn("fitness", crate::fitness::run(Arc::clone(&node)));
     quorate_tasks::spawn("wraparound", crate::database::wraparound::run(Arc::clone(&node)));
     quorate_tasks::spawn("standby-reads", crate::drain::watch_reads(Arc::clone(&node)));
+    quorate_tasks::spawn("failback", crate::failback::run(Arc::clone(&node)));
     quorate_tasks::spawn("warm", crate::warm::run(Arc::clone(&node)));
     quorate_tasks::spawn("analyze", crate::analyze::run(Arc::clone(&node)));
     if memory.promise == Promise::Lost {
@@ -333,6 +337,7 @@ impl Memory {
             progress: None,
             trouble: None,
             feed: Feed::Closed,
+            dialled: BTreeMap::new(),
             feed_news,
             upstream: Upstream::default(),
             astray: None,
@@ -388,7 +393,9 @@ impl Memory {
             writer_serving: word.as_ref().is_some_and(|w| w.serving)
                 || node.following.source_serves(state)
                     && !node.with_view(quorate_core::follow::waits_to_copy),
-            writer_waits: self.writer_waits.is_some_and(|at| clock::now().since(at) > REJOIN_WAIT),
+            writer_waits: self
+                .writer_waits
+                .is_some_and(|at| clock::now().since(at) > node.slowness().stretch(REJOIN_WAIT)),
             lease_clear: node.parts.health.lease_clear(term) && node.following.may_serve(state),
             upstream,
             restart: self.restart.is_some() && !self.restarting || node.anchor.wants_restart(term),

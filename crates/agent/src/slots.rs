@@ -99,7 +99,7 @@ impl Slots {
                 standing.level = SlotLevel::Lost;
             }
         }
-        let mut absent = document.slots;
+        let mut absent = document.slots.clone();
         absent.retain(|name, _| found.standings.iter().all(|s| s.slot.name != *name));
         SlotsReport {
             node: node.parts.me,
@@ -231,7 +231,7 @@ impl Looker {
             self.full = None;
             return;
         };
-        let spec = self.node.parts.consensus.state().document().disk;
+        let spec = self.node.parts.consensus.state().document().disk.clone();
         let (standing, becomes) = self.guard.see(disk, reserve, &spec, clock::now());
         let level = standing.level;
         let because = standing.because.clone();
@@ -329,7 +329,7 @@ impl Looker {
         let now = clock::now();
         let lately = self.handed.is_some_and(|at| now.since(at) < DISK_HAND_OVER_RETRY);
         let status = self.node.status();
-        let others = status.candidates.iter().filter(|c| c.eligible);
+        let others = status.candidates.iter().filter(|c| c.suits_switchover());
         let disk_of = |node: &NodeId| status.nodes.get(node)?.status.as_ref()?.disk.clone();
         let others: Vec<_> = others.map(|c| (c.node, disk_of(&c.node))).collect();
         let ready: BTreeMap<_, _> = carriers(&self.node, &state.document())

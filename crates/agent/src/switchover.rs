@@ -77,8 +77,9 @@ impl Preparation {
                 sleep(Duration::from_millis(1)).await;
             }
         };
-        let late = |_| format!("the next writer did not catch up in {} s", DRAIN_WAIT.as_secs());
-        timeout(DRAIN_WAIT, caught_up).await.map_err(late)
+        let limit = node.slowness().stretch(DRAIN_WAIT);
+        let late = |_| format!("the next writer did not catch up in {} s", limit.as_secs());
+        timeout(limit, caught_up).await.map_err(late)
     }
 
     /// Prepares a handover to the cluster that follows. Returns the end of all acknowledged commits.
@@ -139,13 +140,13 @@ impl Preparation {
             let stalled = stall.observe(least, clock::now());
             let Some((name, backlog)) = awaited else {
                 // A standby that has just attached has not reported yet.
-                match stalled < DRAIN_WAIT {
+                match stalled < self.node.slowness().stretch(DRAIN_WAIT) {
                     true => continue,
                     false => return Err(not_streaming(target)),
                 }
             };
             let time = Duration::from_millis(backlog.ms);
-            if time <= SWITCHOVER_BACKLOG && self.receives_promptly(target) {
+            if time <= self.backlog_max() && self.receives_promptly(target) {
                 return Ok(());
             }
             let left = format!("{name} has {} of WAL left to replay", bytes(backlog.bytes));
@@ -166,11 +167,16 @@ impl Preparation {
         }
     }
 
+    /// No standby can be closer behind than its line and its disk allow.
+    fn backlog_max(&self) -> Duration {
+        SWITCHOVER_BACKLOG + self.node.slowness().commit()
+    }
+
     /// Whether the next writer will have the rest of the WAL in a moment. Its network may be slow.
     fn receives_promptly(&self, target: Option<NodeId>) -> bool {
         let cohort = self.node.parts.consensus.state().authority.cohort();
         self.node.lags.now(&self.node, self.term).iter().any(|(name, lag)| {
-            let is_prompt = Duration::from_millis(lag.disk_ms) <= SWITCHOVER_BACKLOG;
+            let is_prompt = Duration::from_millis(lag.disk_ms) <= self.backlog_max();
             target.map_or(cohort.contains(name), |target| target == *name)
                 && (is_prompt || lag.bytes <= SWITCHOVER_LAG)
         })
@@ -206,7 +212,7 @@ impl Preparation {
                 sleep(Duration::from_millis(2)).await;
             }
         };
-        if timeout(QUIET_WAIT, quiet).await.is_err() {
+        if timeout(QUIET_WAIT + node.slowness().commit(), quiet).await.is_err() {
             tracing::info!(
                 "statements are still running: clients get no acknowledgement of their commits"
             );

@@ -11,21 +11,30 @@ use std::time::Duration;
 
 use quorate_core::Moment;
 use quorate_core::limits::DISK_WARNING_PERCENT;
+use quorate_core::slowness::{Lasting, Slowness};
 use quorate_core::symptoms::{Inodes, Symptoms};
 use quorate_link::clock;
 
-use crate::limits::{DISK_FAILED_AFTER, DISK_SLOW_AFTER, SYMPTOMS_EVERY};
+use crate::limits::{DISK_FAILED_AFTER, DISK_SLOW_AFTER, SLOWNESS_REPORTED_MIN, SYMPTOMS_EVERY};
 use crate::node::Node;
 use packet_loss::PacketLoss;
 use processor_wait::ProcessorWait;
 
 /// Symptoms that other tasks find.
 #[derive(Debug, Default)]
-pub struct Reported(Mutex<Symptoms>);
+pub struct Reported {
+    symptoms: Mutex<Symptoms>,
+    /// That of the whole cluster, from all reports.
+    slowness: Mutex<Slowness>,
+}
 
 impl Reported {
     fn lock(&self) -> MutexGuard<'_, Symptoms> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.symptoms.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn slowness(&self) -> Slowness {
+        *self.slowness.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stores why the gateway sends its clients on, `None` while it does not.
@@ -46,6 +55,7 @@ pub(crate) fn start(node: Arc<Node>) -> std::io::Result<()> {
         let mut watch = Watch::new();
         loop {
             node.parts.health.set_symptoms(watch.look(&node));
+            share_slowness(&node);
             node.parts.health.check_idle();
             std::thread::sleep(quorate_tasks::until_tick(SYMPTOMS_EVERY));
         }
@@ -54,17 +64,28 @@ pub(crate) fn start(node: Arc<Node>) -> std::io::Result<()> {
     thread.spawn(quorate_tasks::thread("symptoms", watch)).map(drop)
 }
 
+/// Tells all that wait for other nodes how slow those are.
+fn share_slowness(node: &Node) {
+    let (slowness, lateness) =
+        (node.with_view(Slowness::of), node.parts.health.symptoms().patience());
+    *node.symptoms.slowness.lock().unwrap_or_else(PoisonError::into_inner) = slowness;
+    node.parts.consensus.set_slowness(slowness.step(), lateness);
+    node.parts.links.set_slowness(slowness.round_trip, lateness);
+}
+
 struct Watch {
     processor_wait: ProcessorWait,
     packet_loss: PacketLoss,
+    /// The flushes of the WAL's disk, and the last one of them.
+    wal_flushes: (Lasting, Duration),
     /// When this node last knew a coordinator, or else its start.
     coordinated: Moment,
 }
 
 impl Watch {
     fn new() -> Self {
-        let (processor_wait, packet_loss) = Default::default();
-        Self { processor_wait, packet_loss, coordinated: clock::now() }
+        let (processor_wait, packet_loss, wal_flushes) = Default::default();
+        Self { processor_wait, packet_loss, wal_flushes, coordinated: clock::now() }
     }
 
     fn look(&mut self, node: &Node) -> Symptoms {
@@ -85,7 +106,17 @@ impl Watch {
         let slow = slow.filter(|(_, flush)| *flush > 2 * processor_wait.unwrap_or_default());
         let links = parts.heartbeats.peers();
         let black_holes = links.iter().filter(|(_, link)| link.loses_large_packets);
+        let (wal_flushes, last) = &mut self.wal_flushes;
+        let latency = disk.and_then(|disk| disk.latency).unwrap_or_default();
+        if std::mem::replace(last, latency) != latency {
+            wal_flushes.note(latency);
+        }
+        let reported = |time: Duration| (time >= SLOWNESS_REPORTED_MIN).then(|| ms(time));
+        let round_trips =
+            links.iter().filter_map(|(peer, link)| Some((*peer, reported(link.round_trip.get())?)));
         Symptoms {
+            flush_ms: reported(wal_flushes.get().max(crate::disk_mark::flush_time())),
+            round_trips_ms: round_trips.collect(),
             disk_error: fault.map(|(_, code)| std::io::Error::from_raw_os_error(code).to_string()),
             slow_flush_ms: slow.map(|(_, flush)| ms(flush)),
             processor_wait_ms: processor_wait.map(ms),

@@ -102,7 +102,7 @@ pub async fn run_for_person(node: &Node, name: Option<&str>) -> Result<Vec<Ran>,
     let state = node.parts.consensus.state();
     let term = node.serves(&state);
     let term = term.ok_or_else(|| format!("{me} is not the writer: try again"))?;
-    let mut specs = state.document().validation;
+    let mut specs = state.document().validation.clone();
     if let Some(name) = name {
         specs.retain(|known, _| known == name);
         if specs.is_empty() {

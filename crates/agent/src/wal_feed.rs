@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use crate::database::{Database, Seam};
+use crate::dial_ahead::Dialled;
 use crate::limits::{ASTRAY_RETRY, HELLO_BYTES_MAX, START_ASKS, UPSTREAM_SILENT};
 use crate::node::Node;
 use crate::run::Memory;
@@ -113,6 +114,8 @@ pub struct Follow {
     pub news: mpsc::Sender<FeedNews>,
     /// The writer's timelines, from its last answer.
     pub timelines: Mutex<Vec<TimelineId>>,
+    /// A stream to `from` for the first attempt.
+    pub dialled: Mutex<Option<Dialled>>,
 }
 
 impl Target for Follow {
@@ -135,10 +138,25 @@ impl Target for Follow {
                 false => Hello::Follow { term: self.term, end, incomplete, needs },
                 true => Hello::Cascade { term: self.term, end },
             };
-            let (answer, stream) = greet(&self.links, self.from, &hello).await?;
+            let dialled = self.dialled.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let (answer, stream) = if let Some(dialled) = dialled
+                && let Some(stream) = dialled.stream().await
+            {
+                greet_on(stream, &hello).await?
+            } else {
+                greet(&self.links, self.from, &hello).await?
+            };
             self.accept(answer, &own, incomplete).await?;
             Ok(Box::new(stream) as BoxStream)
         })
+    }
+
+    fn writers_timeline(&self) -> Option<TimelineId> {
+        self.timelines.lock().unwrap_or_else(PoisonError::into_inner).last().copied()
+    }
+
+    fn stream_start(&self, timeline: TimelineId, from: Lsn) -> BoxFuture<'_, Lsn> {
+        Box::pin(async move { self.later_start(timeline, from).await.unwrap_or(from) })
     }
 
     fn beside(&self) -> BoxFuture<'_, Infallible> {
@@ -214,6 +232,16 @@ impl Follow {
         }
     }
 
+    async fn later_start(&self, timeline: TimelineId, from: Lsn) -> Option<Lsn> {
+        // A server with incomplete data does not tell what it has replayed.
+        let database = Some(&self.database).filter(|it| !it.is_incomplete())?;
+        let replayed = database.admin.probe().await.ok()?.replayed?;
+        let (options, bytes) = (database.options.clone(), database.segment_bytes()?);
+        let read =
+            move || quorate_postgres::stream_start(&options, (timeline, from), replayed, bytes);
+        tokio::task::spawn_blocking(read).await.ok()
+    }
+
     /// Reports that the local server asks for a timeline that the writer never had.
     fn report_unknown(&self, timeline: TimelineId) {
         // Only the writer sends its timelines.
@@ -257,7 +285,11 @@ pub(crate) async fn greet(
     writer: NodeId,
     hello: &Hello,
 ) -> io::Result<(Answer, LinkStream)> {
-    let mut stream = links.dial(writer, Kind::Wal).await.map_err(io::Error::other)?;
+    let stream = links.dial(writer, Kind::Wal).await.map_err(io::Error::other)?;
+    greet_on(stream, hello).await
+}
+
+async fn greet_on(mut stream: LinkStream, hello: &Hello) -> io::Result<(Answer, LinkStream)> {
     frame::write_json(&mut stream, hello, HELLO_BYTES_MAX).await.map_err(io::Error::other)?;
     let answer = frame::read_json(&mut stream, HELLO_BYTES_MAX).await.map_err(io::Error::other)?;
     Ok((answer, stream))

@@ -245,7 +245,12 @@ async fn run_standby(
 /// tail that only a new term makes harmless (R26).
 fn reason_to_resign(node: &Node) -> Option<SurrenderReason> {
     let database = node.parts.database.as_ref()?;
-    if node.parts.aggregator.obstacle().is_some_and(|(_, held)| held >= WRONG_TAIL_WAIT) {
+    if node
+        .parts
+        .aggregator
+        .obstacle()
+        .is_some_and(|(_, held)| held >= node.slowness().stretch(WRONG_TAIL_WAIT))
+    {
         return Some(SurrenderReason::WrongTail);
     }
     let symptoms = node.parts.health.symptoms();

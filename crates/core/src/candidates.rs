@@ -8,6 +8,7 @@ use crate::coordinator::{ClusterView, choose};
 use crate::fitness::why_unfit;
 use crate::limits::REPLAY_SOON;
 use crate::role::Role;
+use crate::slowness::Obstacle;
 use crate::state::NodeKind;
 use crate::status::Doing;
 use crate::{Lsn, NodeId};
@@ -24,11 +25,20 @@ pub struct Candidate {
     /// Whether only its host keeps it from being eligible, which `--allow-unfit` overrules.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unfit: bool,
+    /// Whether a switchover could promote it, although it is not eligible: without the writer, the
+    /// lines or disks of the other voters are too slow.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_writer: bool,
     /// Why the node has this place, or why it is not eligible.
     pub because: String,
 }
 
 impl Candidate {
+    /// Whether a switchover could promote the node.
+    pub fn suits_switchover(&self) -> bool {
+        self.eligible || self.needs_writer
+    }
+
     /// Whether the cluster document lets the node take over, but it has yet to enter the cohort.
     pub fn awaits_cohort(&self) -> bool {
         self.because == NOT_IN_COHORT
@@ -64,12 +74,16 @@ pub fn candidates(view: &ClusterView<'_>) -> Vec<Candidate> {
             let difference = why_unfit(view, node).filter(|_| eligible);
             let unfit = difference.is_some();
             let (eligible, because) = (eligible && !unfit, difference.unwrap_or(because));
+            let obstacle = Obstacle::of_writer(view, node, authority.writer).filter(|_| eligible);
+            let needs_writer = obstacle.is_some();
+            let eligible = eligible && !needs_writer;
+            let because = obstacle.map_or(because, |obstacle| obstacle.to_string());
             let priority = document.node(node).priority;
             let replayed = view.status(node).is_some_and(|s| s.unreplayed() <= REPLAY_SOON);
             let ready_slots = view.status(node).map_or(0, |s| s.ready_slots);
             let has_anchor = view.status(node).is_some_and(|s| s.anchor_restart_ms == 0);
             let rank = Rank { eligible, end, priority, replayed, ready_slots, has_anchor };
-            (rank, Candidate { node, eligible, unfit, because })
+            (rank, Candidate { node, eligible, unfit, needs_writer, because })
         })
         .collect();
     ranked.sort_by(|(a, this), (b, that)| b.cmp(a).then_with(|| this.node.cmp(&that.node)));
@@ -106,7 +120,8 @@ pub fn candidates(view: &ClusterView<'_>) -> Vec<Candidate> {
 pub fn planned_successor(view: &ClusterView<'_>) -> Option<NodeId> {
     let plan = view.state.authority.switchover.as_ref().filter(|plan| !plan.to_follower)?;
     plan.target.or_else(|| {
-        let eligible = candidates(view).into_iter().filter(|it| it.eligible).map(|it| it.node);
+        let eligible =
+            candidates(view).into_iter().filter(Candidate::suits_switchover).map(|it| it.node);
         choose(view, &view.state.document(), &eligible.collect())
     })
 }
@@ -167,6 +182,9 @@ fn prospects(view: &ClusterView<'_>, node: NodeId) -> (bool, Lsn, String) {
     }
     if status.symptoms.disk_error.is_some() {
         return no("the node's disk has failed");
+    }
+    if let Some(obstacle) = Obstacle::of_writer(view, node, None) {
+        return no(&obstacle.to_string());
     }
     if status.stalled_for().is_some() {
         return no("the node's reports are old");

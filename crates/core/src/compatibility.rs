@@ -30,7 +30,7 @@ use crate::tables::TablesChange;
 use crate::upgrade::Upgrade;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 19;
+pub const FORMAT: u32 = 20;
 
 /// The first format whose clusters can replace their CA.
 const CA_ROTATION_FORMAT: u32 = 19;
@@ -374,6 +374,11 @@ pub const FEATURES: &[Feature] = &[
             change => matches!(change, Change::Ca { .. }),
         },
     },
+    Feature {
+        format: 20,
+        name: "`failback_after_ms` in the cluster document",
+        is_used: |change| documents(change).iter().any(|d| d.failback_after_ms.is_some()),
+    },
 ];
 
 /// The alert rules that a change names.
@@ -416,7 +421,7 @@ fn drills(change: &Change) -> Vec<Drill> {
 fn documents(change: &Change) -> Vec<&Document> {
     match change {
         Change::Found { document, .. } | Change::SetDocument { document, .. } => vec![document],
-        Change::Adopt { state } => state.documents.iter().map(|v| &v.document).collect(),
+        Change::Adopt { state } => state.documents.iter().map(|v| &*v.document).collect(),
         _ => Vec::new(),
     }
 }
@@ -453,7 +458,7 @@ pub fn check<'a>(
 /// The newest format that quorum tables, the archive or the cluster document in force use. Every
 /// member reads it, also a silent one: the change was accepted only then, and a host that lacks it cannot join.
 pub fn in_use(state: &State) -> u32 {
-    let change = Change::SetDocument { expect_version: 0, document: state.document() };
+    let change = Change::SetDocument { expect_version: 0, document: state.document_copy() };
     let least = if state.tables.is_unused() { 1 } else { TABLES_FORMAT };
     let least = if state.tables.packs_sets { PACKED_SETS_FORMAT } else { least };
     let least = if state.archive.is_unused() { least } else { FOLDER_FORMAT };
@@ -541,7 +546,11 @@ mod tests {
         assert_eq!(check_joining(&state, FEATURES, n4, 1), Ok(()));
         // A host gets former versions of the document, too.
         for (version, document) in [(1, document), (2, Document::default())] {
-            state.documents.push_back(DocumentVersion { version, at: 0, document });
+            state.documents.push_back(DocumentVersion {
+                version,
+                at: 0,
+                document: document.into(),
+            });
         }
         assert_eq!(check_joining(&state, FEATURES, n4, 2), Ok(()));
         let refused = check_joining(&state, FEATURES, n4, 1).unwrap_err();
@@ -579,6 +588,13 @@ mod tests {
         let document = toml::from_str("[defaults]\nsized = true").unwrap();
         let change = Change::SetDocument { expect_version: 1, document };
         assert_eq!(needed(&change, FEATURES).map(|feature| feature.format), Some(17));
+    }
+
+    #[test]
+    fn a_failback_needs_format_20() {
+        let document = toml::from_str("failback_after_ms=0").unwrap();
+        let change = Change::SetDocument { expect_version: 1, document };
+        assert_eq!(needed(&change, FEATURES).map(|feature| feature.format), Some(20));
     }
 
     #[test]

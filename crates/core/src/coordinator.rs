@@ -15,11 +15,12 @@ use crate::fitness::{Harm, harm};
 use crate::human_readable::seconds;
 use crate::limits::{
     ASYNC_WRITER_WAIT, BETTER_CANDIDATE_WAIT, COORDINATOR_GAP, DISK_ELECT_BYTES, FLAP_DELAY,
-    FLAP_MAX, FLAP_WINDOW, LOSSY_WAIT, OPEN_WAIT, OPEN_WAIT_MAX, PREFERRED_WAIT, REPLAY_SOON,
-    WRITER_STALLED,
+    FLAP_MAX, FLAP_WINDOW, LOSSY_WAIT, OPEN_DOUBLINGS_MAX, OPEN_WAIT, OPEN_WAIT_MAX,
+    PREFERRED_WAIT, REPLAY_SOON, WRITER_STALLED,
 };
 use crate::progress::Stall;
 use crate::report::Report;
+use crate::slowness::Slowness;
 use crate::state::{Change, LeadChange, State};
 use crate::status::{Doing, NodeStatus};
 use crate::{Lsn, Moment, NodeId, Policy, Term};
@@ -209,7 +210,9 @@ impl Memory {
         };
         // After another writer or another coordinator, the recorded absences are out of date.
         let same_term = self.phase.is_some_and(|(term, ..)| term == authority.term);
-        let attentive = self.decided.is_some_and(|at| view.now.since(at) < COORDINATOR_GAP);
+        let attentive = self
+            .decided
+            .is_some_and(|at| view.now.since(at) < Slowness::of(view).stretch(COORDINATOR_GAP));
         if !same_term || !attentive {
             self.absent.clear();
         }
@@ -378,17 +381,25 @@ fn electing(view: &ClusterView<'_>, since: Duration) -> Verdict {
     let comes = |doing| doing == Doing::Freezing || alone && doing == Doing::Recovering;
     let freezing =
         late.iter().any(|n| view.status(*n).is_some_and(|s| s.term < term || comes(s.doing)));
-    let patience = if alone || lossy(authority) { LOSSY_WAIT } else { BETTER_CANDIDATE_WAIT };
+    let slowness = Slowness::of(view);
+    let patience = if alone || lossy(authority) {
+        slowness.stretch(LOSSY_WAIT)
+    } else {
+        BETTER_CANDIDATE_WAIT
+    };
     let preferred = authority.preferred.is_some_and(|n| late.contains(&n));
     let for_preferred = if authority.is_switching_version() {
         crate::limits::VERSION_HEAD_WAIT
     } else {
         PREFERRED_WAIT
     };
-    if freezing && since < patience || preferred && since < for_preferred {
+    if freezing && since < patience || preferred && since < slowness.stretch(for_preferred) {
         return wait("R5", format!("term {term}: waiting for reports from {}", list(&late)));
     }
-    if lossy(authority) && since < ASYNC_WRITER_WAIT && writer_may_report(view, &late) {
+    if lossy(authority)
+        && since < slowness.stretch(ASYNC_WRITER_WAIT)
+        && writer_may_report(view, &late)
+    {
         return wait("R5", "waiting for the former writer, which is starting: its WAL is complete");
     }
     let document = view.state.document();
@@ -508,7 +519,10 @@ fn granted(view: &ClusterView<'_>, memory: &mut Memory, since: Duration) -> Verd
     let promoting = view.status(node).filter(|status| status.doing == Doing::Promoting);
     let progress = promoting.and_then(|status| status.progress.clone());
     let stalled = memory.promotion.observe(progress, view.now).min(since);
-    if stalled > if working { OPEN_WAIT_MAX } else { OPEN_WAIT } {
+    let failed = authority.reigns.iter().rev().skip(1).take_while(|reign| reign.fork.is_none());
+    let usual = if working { OPEN_WAIT_MAX } else { OPEN_WAIT };
+    if stalled > Slowness::of(view).stretch(usual) * (1 << failed.take(OPEN_DOUBLINGS_MAX).count())
+    {
         let text = format!("{node} did not finish its promotion in {} s", since.as_secs());
         return begin(memory, term, false, Because::new("R1", text));
     }

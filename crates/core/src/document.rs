@@ -11,6 +11,7 @@ use crate::because::list;
 use crate::contract::{Contract, ContractSpec};
 use crate::defaults::Defaults;
 use crate::drill::Targets;
+use crate::failback;
 use crate::gateway::{Gateway, SynchronousCommit};
 use crate::limits::BACKUP_RATE_MB_MAX;
 use crate::region::{self, RegionsSpec};
@@ -286,6 +287,10 @@ pub struct Document {
     /// Milliseconds without a heartbeat after which a node counts as lost. Below 1000, heartbeats
     /// become more frequent and the writer's lease shorter. Changes live.
     pub suspect_after_ms: u64,
+    /// Milliseconds for which a node of higher priority must be ready, before the writer switches
+    /// over to it. Unset or 0: never. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failback_after_ms: Option<u64>,
     /// Milliseconds of replay that a standby may have left to do. Near this bound, writes are slowed.
     /// 0: no bound. Unset: the value in `defaults`, or else 0. Changes live.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -350,6 +355,7 @@ impl Default for Document {
             strict_reads: false,
             overlap_flush: false,
             suspect_after_ms: 1000,
+            failback_after_ms: None,
             replay_budget_ms: None,
             clone_max_rate_mb: None,
             targets: Targets::default(),
@@ -383,6 +389,11 @@ pub struct Invalid {
 }
 
 impl Document {
+    /// How long a preferred node must be ready before it becomes the writer. `None`: for ever.
+    pub fn failback_after(&self) -> Option<std::time::Duration> {
+        self.failback_after_ms.filter(|ms| *ms != 0).map(std::time::Duration::from_millis)
+    }
+
     /// The document for output. See [`Gateway::without_secrets`].
     #[must_use]
     pub fn without_secrets(&self) -> Self {
@@ -448,6 +459,10 @@ impl Document {
                     format!("commits never wait for {node}, because of its node role or settings"),
                 );
             }
+        }
+        if self.failback_after_ms.is_some_and(|ms| ms != 0 && !failback::AFTER_MS.contains(&ms)) {
+            let (least, most) = failback::AFTER_MS.into_inner();
+            bad("failback_after_ms", format!("use {least} to {most} milliseconds, or 0 for never"));
         }
         if !(300..=60_000).contains(&self.suspect_after_ms) {
             bad("suspect_after_ms", "use 300 to 60000 milliseconds".to_owned());

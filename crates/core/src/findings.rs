@@ -12,6 +12,7 @@
 mod backups;
 mod cluster;
 mod copies;
+mod distance;
 mod fitness;
 mod hosts;
 mod logins;
@@ -22,6 +23,7 @@ mod symptoms;
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 pub use cluster::{coordinated_peer, no_majority};
@@ -65,6 +67,7 @@ pub fn findings(knowledge: Knowledge<'_>) -> Vec<Finding> {
     // Causes come before their effects.
     symptoms::find(&scene, &mut all);
     for find in [
+        distance::find,
         cluster::find,
         fitness::find,
         copies::find,
@@ -90,7 +93,7 @@ pub fn findings(knowledge: Knowledge<'_>) -> Vec<Finding> {
 struct Scene<'a> {
     knowledge: Knowledge<'a>,
     view: &'a ClusterView<'a>,
-    document: Document,
+    document: Arc<Document>,
     /// The writer that serves clients, by its last status.
     writer: Option<(NodeId, &'a WriterStatus)>,
 }

@@ -7,9 +7,11 @@ use crate::candidates::candidates;
 use crate::coordinator::ClusterView;
 use crate::limits::DEGRADE_AFTER;
 use crate::replay::{Backlog, Exemption};
+use crate::slowness::Slowness;
+use crate::state::NodeKind;
 use crate::{NodeId, Rule, observed};
 
-/// An election, a promotion and the first commit, without any backlog.
+/// An election, a promotion and the first commit, without any backlog, distance or flush.
 const ELECTION: Duration = Duration::from_millis(400);
 
 /// The expected pause of writes.
@@ -35,7 +37,10 @@ pub fn forecast(view: &ClusterView<'_>) -> Option<Forecast> {
     // A standby without an anchor wins too, if it has the most WAL.
     let restarts = backlogs.keys().filter_map(|node| Some(view.status(*node)?.anchor_restart_ms));
     let restart = Duration::from_millis(restarts.max().unwrap_or(0));
-    Some(Forecast { pause: forecast.pause + restart, ..forecast })
+    let witnesses = state.nodes.iter().filter(|(_, node)| node.kind == NodeKind::Witness);
+    let involved = backlogs.keys().chain(witnesses.map(|(name, _)| name));
+    let slowness = Slowness::among(view, involved.copied()).failover();
+    Some(Forecast { pause: forecast.pause + restart + slowness, ..forecast })
 }
 
 /// The WAL on its disk makes the winner, not its replay, so the slowest standby may win. The others

@@ -172,7 +172,7 @@ impl Table {
     /// Sets `suspect_after_ms`, which decides the pace of heartbeats and the leases to request.
     pub fn set_suspect_after(&mut self, suspect_after: Duration) {
         self.timing = LeaseTiming::of(suspect_after);
-        self.heartbeat_every = (suspect_after / HEARTBEATS_UNTIL_SUSPECT).min(HEARTBEAT_EVERY);
+        self.heartbeat_every = heartbeat_every(suspect_after);
     }
 
     /// Time between two heartbeats of this node.
@@ -420,6 +420,11 @@ impl Table {
         }
         news
     }
+}
+
+/// Time between two heartbeats with this `suspect_after_ms`.
+pub(crate) fn heartbeat_every(suspect_after: Duration) -> Duration {
+    (suspect_after / HEARTBEATS_UNTIL_SUSPECT).min(HEARTBEAT_EVERY)
 }
 
 /// Whether a new status changes something that decisions depend on.

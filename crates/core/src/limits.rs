@@ -49,6 +49,8 @@ pub const LOSSY_WAIT: Duration = Duration::from_secs(2);
 pub const OPEN_WAIT: Duration = Duration::from_secs(5);
 /// How long the promotion of an elected node may stand still.
 pub const OPEN_WAIT_MAX: Duration = Duration::from_secs(60);
+/// How often both waits double while one winner after the other fails to promote.
+pub const OPEN_DOUBLINGS_MAX: usize = 2;
 /// With `timing = "async"`: how long an election waits for the former writer's report.
 pub const ASYNC_WRITER_WAIT: Duration = Duration::from_secs(5);
 /// Absence after which a cohort member leaves the commit rule, if enough copies remain.
@@ -127,6 +129,8 @@ pub const OVERLOAD_PATIENCE_MAX: Duration = Duration::from_secs(60);
 pub const OVERLOAD_LASTS: Duration = Duration::from_secs(8);
 /// Age of a node's report from which its loop counts as stalled. It runs several times a second.
 pub const LOOP_STALLED: Duration = Duration::from_secs(3);
+/// Flushes for which one run of the loop may wait: those of a promise, and of the settings.
+pub const LOOP_FLUSHES: u32 = 4;
 /// How long a writer's loop may stall before a sound node replaces the writer.
 pub const WRITER_STALLED: Duration = Duration::from_secs(6);
 /// Age of a node's last report up to which its answers to heartbeats count as signs of life. They

@@ -22,6 +22,7 @@ mod upgrade;
 mod validations;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 pub use archive::{
     ArchiveChange, ArchiveState, Left, Moved, cluster_of, folder_name, is_of_upgrade,
@@ -104,7 +105,8 @@ pub struct DocumentVersion {
     /// When it was applied.
     pub at: WallMillis,
     /// The document.
-    pub document: Document,
+    // Shared, because each command copies the state.
+    pub document: Arc<Document>,
 }
 
 /// An event in the history that `quorate events` shows.
@@ -354,8 +356,13 @@ type Applied = Result<(), String>;
 
 impl State {
     /// The cluster document in force.
-    pub fn document(&self) -> Document {
-        self.documents.back().map(|v| v.document.clone()).unwrap_or_default()
+    pub fn document(&self) -> Arc<Document> {
+        self.documents.back().map(|v| Arc::clone(&v.document)).unwrap_or_default()
+    }
+
+    /// A copy of it, to change or to send.
+    pub fn document_copy(&self) -> Document {
+        Document::clone(&self.document())
     }
 
     /// Version of the document in force; zero before the cluster is made.
@@ -568,7 +575,11 @@ impl State {
         self.cluster_id = cluster_id.to_owned();
         self.ca = ca.clone();
         self.nodes.insert(name, node.clone());
-        self.documents.push_back(DocumentVersion { version: 1, at, document: document.clone() });
+        self.documents.push_back(DocumentVersion {
+            version: 1,
+            at,
+            document: document.clone().into(),
+        });
         self.has_overlapped = document.overlap_flush;
         let cohort = [name].into();
         let rule = Rule { generation: 1, cohort, policy: Policy::Copies(1) };

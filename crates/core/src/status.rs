@@ -10,11 +10,12 @@ use crate::backup::{Archived, BackupFacts, Copying, Coverage, FolderStatus};
 use crate::because::Because;
 use crate::compatibility::FORMAT;
 use crate::drain::DrainStatus;
-use crate::limits::LOOP_STALLED;
+use crate::limits::{LOOP_FLUSHES, LOOP_STALLED};
 use crate::region::RegionSummary;
 use crate::replay::ReplayReport;
 use crate::report::Report;
 use crate::slots::{Carried, DiskStanding, SlotsSummary};
+use crate::slowness::FLUSH_MAX;
 use crate::state::NodeKind;
 use crate::symptoms::Symptoms;
 pub use crate::vitals::{RefusedCopy, TlsFiles, Vitals, Wraparound};
@@ -397,7 +398,8 @@ impl NodeStatus {
 
     /// The age of this report, if its node's loop has not run for so long that it must be stuck.
     pub fn stalled_for(&self) -> Option<Duration> {
-        Some(Duration::from_millis(self.age_ms)).filter(|age| *age >= LOOP_STALLED)
+        let limit = LOOP_STALLED + self.symptoms.flush().min(FLUSH_MAX) * LOOP_FLUSHES;
+        Some(Duration::from_millis(self.age_ms)).filter(|age| *age >= limit)
     }
 
     /// Whether it is the coordinator, or learns the cluster's changes from one.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::NodeId;
 use crate::limits::{OVERLOAD_PATIENCE_MAX, OVERLOAD_WAITS, SERVER_PROMPT};
 
-/// What hinders a node now. A healthy node reports only its coordinator.
+/// What hinders a node now. A healthy node reports only its coordinator, round trips and flush time.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Symptoms {
@@ -22,6 +22,14 @@ pub struct Symptoms {
     /// Milliseconds that this disk needs for a flush, if it has been slow for some seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slow_flush_ms: Option<u64>,
+    /// Milliseconds of the quickest recent flush, on the slower of the disks of the WAL and of
+    /// Quorate's own files. Left out below 2.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub flush_ms: Option<u64>,
+    /// For each other node: milliseconds of the quickest recent heartbeat and its answer. Left out
+    /// below 2.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub round_trips_ms: BTreeMap<NodeId, u64>,
     /// The inodes of a disk of PostgreSQL, if few are free.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub few_inodes: Option<Inodes>,
@@ -73,6 +81,11 @@ impl Symptoms {
     /// Whether nothing is reported, as by a release before 0.4.0.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    /// How long a flush takes at least.
+    pub fn flush(&self) -> Duration {
+        Duration::from_millis(self.flush_ms.unwrap_or_default())
     }
 
     /// Whether the disk fails or is slow.

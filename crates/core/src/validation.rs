@@ -271,7 +271,7 @@ pub(crate) fn event(name: &str, ran: &Validated) -> (&'static str, Because) {
 
 /// Queries that the writer of a term has not run yet, with the version of the cluster document.
 pub fn due(state: &State, term: Term) -> (u64, BTreeMap<String, ValidationSpec>) {
-    let mut specs = state.document().validation;
+    let mut specs = state.document().validation.clone();
     let authority = &state.authority;
     if authority.term != term || authority.phase != Phase::Serving {
         specs.clear();

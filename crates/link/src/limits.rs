@@ -17,8 +17,11 @@ pub const REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// Longest identity file read, in bytes; ours have about 2000.
 pub const IDENTITY_BYTES_MAX: u64 = 256 * 1024;
 
-/// A dial (connect, handshake, greeting) ends within this.
+/// A dial (connect, handshake, greeting) ends within this, on a quick line and host.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Round trips of a dial.
+pub const DIAL_ROUND_TRIPS: u32 = 3;
 
 /// An accepted connection must have finished its handshake within this, or it is dropped.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,8 +66,15 @@ pub const BEAT_UNSENT_BYTES_MAX: usize = 160 * 1024;
 /// A heartbeat connection on which nothing was heard for this long is replaced by a new one.
 pub const BEAT_SILENCE: Duration = Duration::from_secs(1);
 
-/// Opening a heartbeat connection (connect, handshake, greeting) ends within this.
+/// Each step of opening a heartbeat connection (connect, handshake, greeting) ends within this.
 pub const BEAT_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Every so many attempts, one gets [`BEAT_CONNECT_TIMEOUT_LONG`], so that a slow line is measured.
+/// The others find a healed line sooner.
+pub const BEAT_LONG_ATTEMPT_EVERY: usize = 4;
+
+/// Enough for a round trip well beyond what a lease bears.
+pub const BEAT_CONNECT_TIMEOUT_LONG: Duration = Duration::from_millis(3500);
 
 /// Time between the starts of two attempts to open a heartbeat connection.
 pub const BEAT_RETRY: Duration = Duration::from_millis(250);
@@ -84,6 +94,9 @@ pub const BEAT_DISTRUST_RETRY: Duration = Duration::from_secs(5);
 /// Time between two heartbeats that are filled up to a whole packet. A path that loses such packets
 /// carries no WAL either, so its link counts as down.
 pub const BEAT_FULL_EVERY: Duration = Duration::from_secs(1);
+
+/// The same in an idle cluster, where those heartbeats would be most of the traffic.
+pub const BEAT_FULL_IDLE_EVERY: Duration = Duration::from_secs(15);
 
 /// Most bytes that a heartbeat is filled up to: a jumbo frame.
 pub const BEAT_FULL_BYTES_MAX: usize = 9000;

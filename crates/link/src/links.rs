@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::time::Duration;
 
 use quorate_core::NodeId;
 use quorate_core::state::Pins;
@@ -41,6 +42,8 @@ struct Shared {
     outage: Outage,
     disks: Disks,
     open_streams: OpenStreams,
+    /// See [`Links::set_slowness`].
+    dial_limit: Mutex<Duration>,
 }
 
 /// The addresses that the cluster has recorded, and those that an operator has corrected here.
@@ -62,6 +65,7 @@ impl Links {
                 outage: Outage::default(),
                 disks: Disks::default(),
                 open_streams: OpenStreams::default(),
+                dial_limit: Mutex::new(limits::DIAL_TIMEOUT),
             }),
         })
     }
@@ -129,13 +133,21 @@ impl Links {
         }
     }
 
+    /// Gives dials the time for this round trip, and for a lack of processor time.
+    pub fn set_slowness(&self, round_trip: Duration, lateness: Duration) {
+        let limit = limits::DIAL_TIMEOUT + round_trip * limits::DIAL_ROUND_TRIPS + lateness;
+        *self.shared.dial_limit.lock().unwrap_or_else(PoisonError::into_inner) = limit;
+    }
+
     /// Opens a stream to a peer, which must prove that it is exactly this node of this cluster.
     pub async fn dial(&self, peer: NodeId, kind: Kind) -> Result<LinkStream, Error> {
         let address = self.peers().get(&peer).cloned().ok_or(Error::UnknownPeer(peer))?;
         let tls = self.tls();
         let call = tls.call(peer, kind, self.disks().own().as_ref())?;
         let far = Far::new(Some(peer), &address);
-        let mut stream = Box::pin(connect(call, far, kind, self.outage(), self.disks())).await?;
+        let limit = *self.shared.dial_limit.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stream =
+            Box::pin(connect(call, far, kind, self.outage(), self.disks(), limit)).await?;
         stream.register(self.open_streams(), tls.pins);
         Ok(stream)
     }
@@ -200,7 +212,15 @@ impl std::fmt::Debug for Links {
 pub async fn dial_join(address: &str, pins: impl Into<Pins>) -> Result<LinkStream, Error> {
     let call = Call::join(pins.into())?;
     let (outage, disks) = (Outage::default(), Disks::default());
-    Box::pin(connect(call, Far::new(None, address), Kind::Join, &outage, &disks)).await
+    Box::pin(connect(
+        call,
+        Far::new(None, address),
+        Kind::Join,
+        &outage,
+        &disks,
+        limits::DIAL_TIMEOUT,
+    ))
+    .await
 }
 
 async fn connect(
@@ -209,6 +229,7 @@ async fn connect(
     kind: Kind,
     outage: &Outage,
     disks: &Disks,
+    limit: Duration,
 ) -> Result<LinkStream, Error> {
     if let Err(source) = Resolver::system().resolve(&far.address).await {
         return Err(Error::Unreachable { far, source });
@@ -217,9 +238,9 @@ async fn connect(
         outage.passes(kind).await;
         open(&call, &far, kind, outage, disks).await
     };
-    match tokio::time::timeout(limits::DIAL_TIMEOUT, opened).await {
+    match tokio::time::timeout(limit, opened).await {
         Ok(result) => result,
-        Err(_) => Err(Error::TimedOut { far, limit_ms: limits::DIAL_TIMEOUT.as_millis() }),
+        Err(_) => Err(Error::TimedOut { far, limit_ms: limit.as_millis() }),
     }
 }
 

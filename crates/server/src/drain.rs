@@ -178,7 +178,7 @@ impl Drain {
 
     fn can_hand_over(&self) -> bool {
         let status = self.node.status();
-        status.writer == Some(status.me) && status.candidates.iter().any(|it| it.eligible)
+        status.writer == Some(status.me) && status.candidates.iter().any(|it| it.suits_switchover())
     }
 
     /// Switches over, or waits for the switchover under way. Returns whether the writer has changed.

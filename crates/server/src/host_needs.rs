@@ -34,7 +34,7 @@ impl HostNeeds {
     pub(crate) async fn of(node: &Node) -> Self {
         let needs = quorate_agent::fitness::needs(node).await;
         let state = node.parts.consensus.state();
-        let mut document = state.document();
+        let mut document = state.document_copy();
         let archive = document.archive.to.filter(|_| state.lead.leads());
         let database = node.parts.database.as_ref().filter(|_| state.authority.version.is_none());
         Self {

@@ -6,6 +6,7 @@
 mod dashboard;
 mod replay;
 mod rules;
+mod slowness;
 
 use std::fmt;
 use std::time::Duration;
@@ -41,6 +42,8 @@ pub(crate) struct Snapshot {
     pub gateway: Metrics,
     /// Number of the newest event.
     pub events: u64,
+    /// This node's timeouts in Raft.
+    pub raft_timeouts: Vec<(quorate_consensus::Timeout, u64)>,
     /// Resources that this process uses.
     pub process: Process,
 }
@@ -90,6 +93,7 @@ where
         snapshot.nodes(&mut out)?;
         snapshot.copies(&mut out)?;
         snapshot.replay(&mut out)?;
+        snapshot.slowness(&mut out)?;
         subsystems(&snapshot.status, &mut out)?;
         snapshot.findings(&mut out)?;
         snapshot.alerts(&mut out)?;

@@ -191,7 +191,11 @@ mod tests {
         document.postgresql.insert("search_path".to_owned(), "x".repeat(500_000));
         for version in 1..=30 {
             let document = document.clone();
-            before.documents.push_back(DocumentVersion { version, at: 0, document });
+            before.documents.push_back(DocumentVersion {
+                version,
+                at: 0,
+                document: document.into(),
+            });
         }
         let term = Box::pin(force_epoch(&config, before, Vec::new(), "0/1")).await.unwrap();
         assert!(term > Term(1000));

@@ -85,7 +85,7 @@ pub(crate) async fn check(
         ));
     }
     let settings = |document: &Document| {
-        let version = DocumentVersion { version: 0, at: 0, document: document.clone() };
+        let version = DocumentVersion { version: 0, at: 0, document: document.clone().into() };
         let state = State { documents: VecDeque::from([version]), ..State::default() };
         database.settings(&state, me, Part::Writer)
     };
@@ -203,7 +203,7 @@ async fn check_libraries(
 
 /// Refuses to stop a running server that would lack a preloaded library at its next start.
 pub(crate) async fn check_restart(api: &Api) -> Result<(), Problem> {
-    let settings = api.node.parts.consensus.state().document().postgresql;
+    let settings = api.node.parts.consensus.state().document().postgresql.clone();
     let needed = BTreeSet::from_iter(preloaded_libraries(&settings));
     let database = api.node.parts.database.as_ref().filter(|_| !needed.is_empty());
     let Some(database) = database else { return Ok(()) };

@@ -130,7 +130,7 @@ impl Keeper {
 
     /// Gives both ports their present settings.
     fn update(&mut self, state: &State) -> Vec<Finding> {
-        let (wanted, mut findings) = (state.document().gateway, Vec::new());
+        let (wanted, mut findings) = (state.document().gateway.clone(), Vec::new());
         let of_document = ClientTrust::of_document(&wanted);
         let of_document = of_document.inspect_err(|error| findings.push(self.unusable(error)));
         // Without the document's revocations, no certificate can be trusted.

@@ -41,7 +41,7 @@ pub(crate) async fn readiness(context: &Context, server: &Session) -> Result<Rea
             server.major
         ));
     }
-    let chosen = state.document().postgresql;
+    let chosen = state.document().postgresql.clone();
     for name in [PRELOAD, PLUGINS] {
         let Some(running) =
             server.value::<Option<String>>("current_setting($1, true)", &[name]).await?

@@ -8,16 +8,15 @@ use quorate_core::limits::{
     ASYNC_WRITER_WAIT, BETTER_CANDIDATE_WAIT, COORDINATE_EVERY, CYCLE, DISK_STUCK_AFTER,
     HEARTBEAT_EVERY, HUNG_AFTER, LOSSY_WAIT, PROBE_EVERY,
 };
+use quorate_core::slowness::{
+    FAILOVER_FLUSHES, FAILOVER_ROUND_TRIPS, FLUSH_MAX, Slowness, round_trip_max,
+};
 use serde::Serialize;
 
 use super::placement::{Layout, many_of};
 use super::request::{Domain, Needs, PROMOTION};
 use super::round_trips::fastest;
 use super::{Contradiction, PlannedNode, as_ms, time_words};
-
-/// Round-trips between nodes in an election: the term, the reports, the grant, the marker, and the
-/// report that the new writer serves.
-const ROUNDS: u32 = 5;
 
 /// The pause of writes after one kind of failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -47,6 +46,7 @@ pub(super) fn all(
     layout: &Layout,
     timing: Timing,
 ) -> Result<Recoveries, Contradiction> {
+    check_slowness(needs, layout)?;
     let recoveries = recoveries(needs, layout, timing);
     let Some(wanted) = needs.recover_within else { return Ok(recoveries) };
     // The plan only lists the other failures that take longer (see `caveats`).
@@ -74,27 +74,48 @@ pub(super) fn all(
     Err(Contradiction::new(problem, change))
 }
 
+/// Rejects lines and disks with which no failover would succeed.
+fn check_slowness(needs: &Needs, layout: &Layout) -> Result<(), Contradiction> {
+    let trip = (slowest_trip(needs, layout), round_trip_max(suspect_after()));
+    for ((takes, max), what, change) in [
+        (trip, "A round trip to a majority of the voters", "Use nearer regions (--rtt)"),
+        ((needs.flush, FLUSH_MAX), "A flush", "Use faster disks (--flush)"),
+    ] {
+        if takes > max {
+            let (takes, max) = (time_words(takes), time_words(max));
+            let problem = format!("{what} takes {takes}, and a failover bears {max} at most");
+            return Err(Contradiction::new(problem, change));
+        }
+    }
+    Ok(())
+}
+
+fn slowest_trip(needs: &Needs, layout: &Layout) -> Duration {
+    layout.ha().map(|node| majority_trip(layout, node, needs)).max().unwrap_or_default()
+}
+
 fn suspect_after() -> Duration {
     Duration::from_millis(Document::default().suspect_after_ms)
 }
 
 fn recoveries(needs: &Needs, layout: &Layout, timing: Timing) -> Recoveries {
-    let round = layout.ha().map(|w| majority_trip(layout, w, needs)).max().unwrap_or_default();
+    let round = slowest_trip(needs, layout);
     let (late, returning) = match timing {
         Timing::Async => (LOSSY_WAIT, Some(ASYNC_WRITER_WAIT)),
         Timing::Quorum | Timing::Sync | Timing::SemiSync => (BETTER_CANDIDATE_WAIT, None),
     };
-    let promotion = PROMOTION + round * ROUNDS;
+    let promotion = PROMOTION + Slowness { round_trip: round, flush: needs.flush }.failover();
     let election = COORDINATE_EVERY + late + promotion;
     let words = format!(
         "An election takes up to {}. The coordinator checks the writer within {}, and waits {} for \
-         late reports. The promotion takes {}, plus {ROUNDS} round trips of {} to a majority of \
-         the voters.",
+         late reports. The promotion takes {}, plus {FAILOVER_ROUND_TRIPS} round trips of {} to a \
+         majority of the voters, and {FAILOVER_FLUSHES} flushes of {}.",
         time_words(election),
         time_words(COORDINATE_EVERY),
         time_words(late),
         time_words(PROMOTION),
         time_words(round),
+        time_words(needs.flush),
     );
     let ended = ended(election, returning);
     let faults = vec![ended, silent(needs, election, round), hung(election), stuck(election)];

@@ -213,7 +213,7 @@ impl RestoreDrill {
         let admin = Admin::new(Arc::new(past.options));
         let has_canary = admin.has_canary(self.canary.value).await.map_err(explain)?;
         let mut validations = Vec::new();
-        for (name, spec) in self.node.parts.consensus.state().document().validation {
+        for (name, spec) in self.node.parts.consensus.state().document().validation.clone() {
             (self.note)(format!("running the validation query {name}"));
             let Some(finding) = admin.validate(&spec, std::future::pending()).await else {
                 continue;

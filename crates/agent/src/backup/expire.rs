@@ -90,7 +90,7 @@ pub async fn expire_for_operator(node: &Node, dry_run: bool) -> Result<Expired, 
 async fn expire(node: &Node, dry_run: bool) -> Result<Expired, String> {
     let place = writable(node, ARCHIVE_FLUSH_WAIT).await?;
     let state = node.parts.consensus.state();
-    let (spec, now) = (state.document().backup, earliest(node));
+    let (spec, now) = (state.document().backup.clone(), earliest(node));
     let expired = apart(move || {
         let store = place.open()?;
         let listing = quorate_backup::own_listing(&*store, &state.authority)?;

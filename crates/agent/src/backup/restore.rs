@@ -143,7 +143,8 @@ impl Restore {
     fn preloaded(&self) -> Option<(String, String)> {
         let moment = self.plan.stop.last_commit?.millis();
         let mut versions = quorate_backup::documents(&*self.store).ok()?.map_while(Result::ok);
-        let mut settings = versions.find(|it| it.at <= moment)?.document.postgresql.into_iter();
+        let mut settings =
+            versions.find(|it| it.at <= moment)?.document.postgresql.clone().into_iter();
         let (_, libraries) =
             settings.find(|(name, _)| name.eq_ignore_ascii_case(SHARED_PRELOAD))?;
         Some((SHARED_PRELOAD.to_owned(), libraries))

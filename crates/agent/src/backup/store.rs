@@ -25,7 +25,7 @@ pub(super) struct Place {
 impl Place {
     /// The archive that the cluster document names now.
     pub(super) fn of(node: &Node) -> Result<Self, String> {
-        let to = node.parts.consensus.state().document().archive.to.ok_or_else(|| {
+        let to = node.parts.consensus.state().document().archive.to.clone().ok_or_else(|| {
             "the cluster has no archive: set archive.to in the cluster document (`quorate config edit`)"
                 .to_owned()
         })?;
@@ -35,7 +35,7 @@ impl Place {
     fn at(node: &Node, to: String) -> Self {
         let state = node.parts.consensus.state();
         let (env_file, encrypt_to) =
-            (Some(node.parts.archive_env.clone()), state.document().archive.encrypt_to);
+            (Some(node.parts.archive_env.clone()), state.document().archive.encrypt_to.clone());
         let access = Access { env_file, key_file: None, encrypt_to };
         let moved = state.archive.moved.iter();
         let former = moved.flat_map(|m| [m.former.clone(), state.cluster_id.clone()]).collect();

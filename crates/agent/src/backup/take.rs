@@ -86,7 +86,7 @@ pub fn begin(node: &Arc<Node>, wanted: Kind) -> Result<Progress, String> {
 /// Takes the backup and reports the result.
 async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId, wanted: Kind) {
     let began = clock::now();
-    let to = node.parts.consensus.state().document().archive.to;
+    let to = node.parts.consensus.state().document().archive.to.clone();
     let taken = tokio::select! {
         taken = take(&node, &database, backup, wanted) => taken,
         () = replaced(&node, to.as_deref()) => {
@@ -345,9 +345,9 @@ pub(super) async fn run(node: Arc<Node>) {
         damage::update(&node, None).await;
         sleep(BACKUP_LOOK).await;
         let state = node.parts.consensus.state();
-        let to = state.document().archive.to;
+        let to = state.document().archive.to.clone();
         let folder = state.archive_folder().to_owned();
-        let keys = state.document().archive.encrypt_to;
+        let keys = state.document().archive.encrypt_to.clone();
         let inherited = state.authority.inherited;
         let is_same_archive = memory.to == to && memory.folder == folder && memory.keys == keys;
         if !is_same_archive || memory.inherited != inherited {

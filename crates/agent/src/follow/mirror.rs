@@ -82,7 +82,7 @@ async fn rejected_settings(
     state: &State,
     records: &Records,
 ) -> Result<BTreeSet<String>, String> {
-    let (mut accepted, mut rejected) = (state.document(), BTreeSet::new());
+    let (mut accepted, mut rejected) = (state.document_copy(), BTreeSet::new());
     let next = merged(&accepted, &records.document, &state.overrides_for(records))?;
     // This host's programs cannot judge the settings of another version.
     if next.postgresql == accepted.postgresql || records.system_id != state.system_id {

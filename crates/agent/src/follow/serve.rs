@@ -133,7 +133,7 @@ async fn offer(
         places: state.places(),
         system_id,
         version: server.version,
-        document: state.document(),
+        document: state.document_copy(),
     })))
 }
 

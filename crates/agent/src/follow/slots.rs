@@ -65,7 +65,7 @@ pub(super) fn add_progress(state: &State, nodes: &[NodeStatus], status: &mut Mir
 pub(super) fn obstacles(node: &Node, state: &State, follower: &Partner) -> Vec<String> {
     let theirs = node.following.remote_status(follower).and_then(|(remote, _)| remote.mirror);
     let streams: BTreeMap<_, _> = state.streams.values().map(|it| (it.slot(), &it.name)).collect();
-    let specs = state.document().slots;
+    let specs = state.document().slots.clone();
     let obstacle = |name: &String| {
         let (what, remedy) = match streams.get(name) {
             Some(stream) => (format!("stream {stream}"), format!("quorate stream drop {stream}")),

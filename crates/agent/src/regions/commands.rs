@@ -76,7 +76,7 @@ pub async fn join(node: &Node, name: &str, address: &str, token: &str) -> Result
     let home = candidate(node, name, &token.database)?;
     let invitation = Invitation::open(address, token, &home).await?;
     let (ours, theirs) =
-        (node.parts.consensus.state().document().regions.tables, invitation.rules());
+        (node.parts.consensus.state().document().regions.tables.clone(), invitation.rules());
     if let Some(table) = ours.keys().find(|table| ours.get(*table) != theirs.get(*table)) {
         return Err(Error::Refused(format!(
             "the other regions have a different table rule for {table}. Remove [regions.tables] \
@@ -224,7 +224,8 @@ fn rename(document: &mut Document, name: &str, database: &str) {
 
 /// The region that this cluster is.
 fn region(node: &Node) -> Result<Home, Error> {
-    let RegionsSpec { name, database, .. } = node.parts.consensus.state().document().regions;
+    let RegionsSpec { name, database, .. } =
+        node.parts.consensus.state().document().regions.clone();
     let none = "this cluster is not a region: run `quorate region create` or `quorate region join`";
     let (name, database) = name.zip(database).ok_or_else(|| Error::Refused(none.to_owned()))?;
     on_writer(node, &name, &database)
@@ -232,7 +233,7 @@ fn region(node: &Node) -> Result<Home, Error> {
 
 /// The region that this cluster would be, if its document allows that.
 fn candidate(node: &Node, name: &str, database: &str) -> Result<Home, Error> {
-    let before = node.parts.consensus.state().document();
+    let before = node.parts.consensus.state().document_copy();
     let mut document = before.clone();
     rename(&mut document, name, database);
     if let Some(problem) = document.validate().first() {

@@ -95,11 +95,12 @@ fn attached(node: &Node, memory: &Memory, doing: Doing) -> Doing {
 fn writer_status(node: &Node, reign: &Reign) -> WriterStatus {
     let database = node.parts.database.as_ref();
     let snapshot = node.parts.aggregator.snapshot();
+    let silence_max = FEEDBACK_SILENCE + 2 * node.slowness().commit();
     let standbys = snapshot
         .links
         .iter()
         .filter_map(|(n, word)| {
-            let word = word.filter(|w| w.silent < FEEDBACK_SILENCE)?;
+            let word = word.filter(|w| w.silent < silence_max)?;
             let (written, flushed, applied) = (word.at.write, word.at.flush, word.at.apply);
             Some((*n, StandbyLink { written, flushed, applied }))
         })

@@ -191,8 +191,9 @@ async fn reach_writer(node: &Node, database: &Database, state: &State) -> Result
     let relay = &database.anchor_relay;
     relay.set_target(Some(writer_target(node, (writer, state.authority.term))));
     let login = Session::remote(relay.path().parent().unwrap_or(relay.path()));
-    let late = Error::Timeout { what: "the login to the writer", after: CONNECT_WAIT };
-    timeout(CONNECT_WAIT, Box::pin(login)).await.unwrap_or(Err(late))
+    let after = node.slowness().stretch(CONNECT_WAIT);
+    let late = Error::Timeout { what: "the login to the writer", after };
+    timeout(after, Box::pin(login)).await.unwrap_or(Err(late))
 }
 
 /// An error with its innermost cause, in one line.

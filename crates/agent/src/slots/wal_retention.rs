@@ -177,7 +177,7 @@ fn copies(node: &Node, state: &State) -> BTreeMap<NodeId, CopyEnd> {
 
 /// How far the archive is, as the writer reports; `None` while the cluster has none.
 fn archived(node: &Node, state: &State) -> Option<CopyEnd> {
-    state.document().archive.to.filter(|_| state.lead.leads())?;
+    state.document().archive.to.clone().filter(|_| state.lead.leads())?;
     let writer = state.authority.writer;
     let status = writer.and_then(|writer| node.parts.health.peers().remove(&writer)?.status);
     let archived = status.and_then(|status| status.writer?.archived);

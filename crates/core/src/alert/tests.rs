@@ -107,7 +107,7 @@ impl World {
     }
 
     fn document(&mut self, document: Document) {
-        let version = DocumentVersion { version: 1, at: AT, document };
+        let version = DocumentVersion { version: 1, at: AT, document: document.into() };
         self.state.documents = [version].into();
     }
 

@@ -56,7 +56,7 @@ pub fn choose_parent<'a>(
 /// Whether the cluster's keys have changed so that it needs a full backup: one of them cannot decrypt
 /// this backup's chain, or encryption has been switched on or off.
 pub fn has_other_keys(listing: &Listing, backup: &BackupRecord, state: &State) -> bool {
-    let now = state.document().archive.encrypt_to;
+    let now = state.document().archive.encrypt_to.clone();
     let differs = |backup: &&BackupRecord| {
         // `began` is rounded down to a second.
         let in_force = || state.documents.iter().rfind(|v| v.at < backup.began + 1000);

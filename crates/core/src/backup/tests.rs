@@ -461,7 +461,11 @@ impl Cluster {
             let peer = Peer { heard: Some(Moment(1)), gone: false, status: Some(status) };
             cluster.peers.insert(node(name), peer);
         }
-        cluster.state.documents.push_back(DocumentVersion { version: 1, at: 0, document });
+        cluster.state.documents.push_back(DocumentVersion {
+            version: 1,
+            at: 0,
+            document: document.into(),
+        });
         cluster.state.authority.phase = Phase::Serving;
         cluster.state.authority.writer = Some(node("n1"));
         let writer = WriterStatus { serving: true, ..WriterStatus::default() };

@@ -7,6 +7,7 @@ use super::{ClusterView, Memory, Verdict};
 use crate::because::{Because, list};
 use crate::document::{Document, Timing};
 use crate::limits::{COHORT_ABSENCE, COHORT_ENTRY_LAG, DEGRADE_AFTER, RULES_OPEN_MAX};
+use crate::slowness::Slowness;
 use crate::state::{Change, NodeKind};
 use crate::status::Doing;
 use crate::{Lsn, NodeId, Policy, Rule};
@@ -229,7 +230,8 @@ fn quorum(
     }
     // Commits wait, because copies are missing. Accept fewer copies only if the cluster document
     // allows it, and only after the absent nodes had time to return.
-    let gone = |n: &NodeId| memory.absent_for(view, *n) >= DEGRADE_AFTER || !view.hears(*n);
+    let patience = Slowness::of(view).stretch(DEGRADE_AFTER);
+    let gone = |n: &NodeId| memory.absent_for(view, *n) >= patience || !view.hears(*n);
     let surely_absent = cohort.difference(present).all(gone);
     let least =
         Spread { copies: document.least_copies(nodes.len()), zones: document.least_zones() };

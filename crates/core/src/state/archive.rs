@@ -149,7 +149,7 @@ mod tests {
         let mut state = State { cluster_id: "c1".to_owned(), ..State::default() };
         let mut document = Document::default();
         document.archive.to = Some("/mnt/a".to_owned());
-        state.documents.push_back(DocumentVersion { version: 1, at: 0, document });
+        state.documents.push_back(DocumentVersion { version: 1, at: 0, document: document.into() });
         let left = Left { to: "/mnt/a".to_owned(), folder: "c1".to_owned(), why: String::new() };
         let leave = ArchiveChange::Leave { left: left.clone() };
         state.change_archive(1, &leave).unwrap();

@@ -39,7 +39,11 @@ impl State {
         self.override_settings(document)?;
         self.has_overlapped |= document.overlap_flush;
         let version = expect + 1;
-        self.documents.push_back(DocumentVersion { version, at, document: document.clone() });
+        self.documents.push_back(DocumentVersion {
+            version,
+            at,
+            document: document.clone().into(),
+        });
         if self.documents.len() > DOCUMENTS_MAX {
             self.documents.pop_front();
         }

@@ -88,7 +88,11 @@ mod tests {
         for (at, to) in [(0, "/a"), (20, "/b"), (40, "/b")] {
             let mut document = Document::default();
             document.archive.to = Some(to.to_owned());
-            state.documents.push_back(DocumentVersion { version: at, at, document });
+            state.documents.push_back(DocumentVersion {
+                version: at,
+                at,
+                document: document.into(),
+            });
         }
         for (at, drill) in [(5, Drill::Switchover), (10, Drill::Restore), (30, Drill::Restore)] {
             let node = NodeId::new("n1").unwrap();

@@ -10,13 +10,14 @@ use crate::document::Document;
 
 /// What describes a cluster's own nodes, its commit rule and its archive's place. `State::apply` uses
 /// this list, so a change for a setting that exists needs a storage format.
-const OWN: [&str; 22] = [
+const OWN: [&str; 23] = [
     "archive.to",
     "attested",
     "backup.from",
     "clone_max_rate_mb",
     "copies",
     "copy_zones",
+    "failback_after_ms",
     "level",
     "max_lag_on_failover",
     "min_copies",

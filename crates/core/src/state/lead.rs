@@ -190,7 +190,7 @@ impl State {
         Places {
             links: self.nodes.values().map(|node| node.link.clone()).collect(),
             gateways: self.data_nodes().map(|name| self.nodes[&name].gateway.clone()).collect(),
-            archive: self.document().archive.to.map(|to| Folder { to, name }),
+            archive: self.document().archive.to.clone().map(|to| Folder { to, name }),
         }
     }
 

@@ -91,7 +91,7 @@ impl State {
         (lead.leads() || lead.given.is_some() && !lead.is_returned).then(|| Records {
             cluster: self.cluster_id.clone(),
             number: lead.number,
-            document: self.document(),
+            document: self.document_copy(),
             overrides: lead.mirror.as_ref().map(|it| it.overrides.clone()),
             streams: self.streams.clone(),
             slots: self.slots.clone(),
@@ -134,7 +134,7 @@ impl State {
         self.lead.further = records.followers.clone();
         // From the time when this cluster led.
         self.upgrade = None;
-        if document != self.document() {
+        if document != *self.document() {
             self.set_document(at, self.document_version(), &document)?;
         }
         let former = self.follow_version(at, change, before.former)?;

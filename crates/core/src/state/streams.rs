@@ -28,7 +28,7 @@ impl State {
             stream.generation = self.last_generation() + 1;
             stream.breaks = Breaks::default();
         }
-        let mut document = self.document();
+        let mut document = self.document_copy();
         if let Some(budget) = before.and_then(|it| document.slots.remove(&it.slot())) {
             stream.budget = budget;
         }
@@ -42,7 +42,7 @@ impl State {
             true => next.streams.remove(name),
             false => next.streams.insert(name.clone(), stream),
         };
-        if document != self.document() {
+        if document != *self.document() {
             next.set_document(at, self.document_version(), &document)?;
         }
         *self = next;

@@ -130,7 +130,7 @@ fn ready_for(operation: Operation) -> State {
 
 /// Gives a cluster a use, whether or not it could have got it.
 fn add(state: &mut State, kind: Use, database: &str) {
-    let document = &mut state.documents[0].document;
+    let document = std::sync::Arc::make_mut(&mut state.documents[0].document);
     match kind {
         Use::Follower => state.lead.other = Some(Source::Cluster(partner())),
         Use::Upgrade => drop(state.upgrade.get_or_insert(Upgrade { id: 1, ..upgrade() })),
@@ -193,7 +193,7 @@ fn change(state: &State, operation: Operation, database: &str) -> Change {
             Change::Stream { change: Box::new(change) }
         }
         Operation::BecomeRegion => {
-            let mut document = state.document();
+            let mut document = state.document_copy();
             document.regions.name = Some("us".to_owned());
             document.regions.database.get_or_insert(database.to_owned());
             Change::SetDocument { expect_version: state.document_version(), document }

@@ -21,6 +21,7 @@ use quorate_core::{Because, Change, Lsn, Moment, NodeId, Policy, Rule, Term};
 
 use crate::fixture::{member, node, reign, report, rule, state};
 
+mod distance;
 mod fitness;
 
 const END: u64 = 100 * 1024 * 1024;
@@ -84,7 +85,8 @@ impl Seen {
     }
 
     fn document(&mut self, document: Document) {
-        self.state.documents = [DocumentVersion { version: 1, at: 0, document }].into();
+        self.state.documents =
+            [DocumentVersion { version: 1, at: 0, document: document.into() }].into();
     }
 
     fn rule(&mut self, cohort: &str, policy: Policy) {

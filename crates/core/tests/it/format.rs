@@ -70,6 +70,7 @@ const NEWER: &[(&str, &str)] = &[
     ("document::Document", "backup"),
     ("document::Document", "clone_max_rate_mb"),
     ("document::Document", "defaults"),
+    ("document::Document", "failback_after_ms"),
     ("document::Document", "overlap_flush"),
     ("document::Document", "regions"),
     ("document::Document", "replay_budget_ms"),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_core::NodeId;
 
 use super::Pulse;
+use super::changes::Unpacker;
 use super::channel::Channel;
 use super::wake::Wake;
 use crate::disks::Pass;
@@ -31,6 +32,7 @@ fn converse(
     interval: Duration,
 ) -> io::Result<()> {
     let mut heard = clock::now();
+    let mut unpacker = Unpacker::default();
     channel.take_plaintext()?;
     while !wake.stopped() {
         // Read nothing from a peer that does not read its answers.
@@ -38,13 +40,15 @@ fn converse(
             && let Some((sequence, beat)) = channel.take_message()?
         {
             heard = clock::now();
+            let beat = unpacker.unpack(beat)?;
             if links.outage().holds(Kind::Heartbeat) {
                 continue;
             }
             pass.check()?;
             links.disks().tick(from, pass, (sequence >> u32::BITS) as u32);
             let is_trial = pulse.filler().is_some_and(|filler| beat.first() == Some(&filler));
-            let answer = if is_trial { Vec::new() } else { pulse.heard(from, &beat) };
+            let mut answer = if is_trial { Vec::new() } else { pulse.heard(from, &beat) };
+            answer.extend(pulse.filler());
             channel.send(sequence, &answer)?;
         }
         let idle_max = limits::BEAT_IDLE_MAX.max(interval * 10) + pulse.patience();

@@ -13,6 +13,7 @@
 //! The upper half of `seq` is the newest tick of the caller's disk (rule R18).
 
 mod black_hole;
+mod changes;
 mod channel;
 mod incoming;
 mod outgoing;
@@ -25,6 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use quorate_core::slowness::Lasting;
 use quorate_core::{Moment, NodeId};
 
 use self::channel::Channel;
@@ -59,8 +61,14 @@ pub trait Pulse: Send + Sync + 'static {
     fn patience(&self) -> Duration {
         Duration::ZERO
     }
-    /// A byte that every release ignores at the end of a heartbeat. With one, the link checks that
-    /// large packets pass. A message of only such bytes is a trial, which `heard` does not get.
+    /// Whether the nodes have nothing to send but heartbeats.
+    fn is_idle(&self) -> bool {
+        false
+    }
+    /// A byte that every release ignores at the end of a heartbeat or an answer. With one, the link
+    /// sends only the changes of a heartbeat, and checks that large packets pass.
+    ///
+    /// A message of only such bytes is a trial, which `heard` does not get.
     fn filler(&self) -> Option<u8> {
         None
     }
@@ -77,6 +85,8 @@ pub struct PeerLink {
     pub packets: Packets,
     /// Whether only connections with small packets work.
     pub loses_large_packets: bool,
+    /// The time from a heartbeat to its answer.
+    pub round_trip: Lasting,
 }
 
 type Status = Arc<Mutex<BTreeMap<NodeId, PeerLink>>>;

@@ -15,6 +15,7 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with, sockopt};
 use rustls::ClientConnection;
 
 use super::black_hole::{BlackHole, Course};
+use super::changes::Packer;
 use super::channel::Channel;
 use super::wake::Wake;
 use super::{Packets, PeerLink, Pulse, Status};
@@ -61,6 +62,8 @@ struct InFlight {
     count: u32,
     /// The connection's packets at its last answer. `None` before the first one.
     counted: Option<Packets>,
+    /// The time that the last answer took.
+    round_trip: Duration,
 }
 
 impl Outgoing {
@@ -69,8 +72,17 @@ impl Outgoing {
         for attempt in 0usize.. {
             let started = clock::now();
             let tried = self.addresses().ok();
-            let (course, pause) = match self.open(attempt, Size::Usual) {
-                Ok(opened) => (self.talk(opened, &mut in_flight), limits::BEAT_RETRY),
+            let is_long = (attempt + 1).is_multiple_of(limits::BEAT_LONG_ATTEMPT_EVERY);
+            let limit = match is_long {
+                true => limits::BEAT_CONNECT_TIMEOUT_LONG,
+                false => limits::BEAT_CONNECT_TIMEOUT,
+            };
+            let (course, pause) = match self.open(attempt, Size::Usual, limit) {
+                Ok(opened) => {
+                    // Opening takes at least two round trips.
+                    in_flight.round_trip = clock::now().since(started) / 2;
+                    (self.talk(opened, &mut in_flight), limits::BEAT_RETRY)
+                }
                 Err(failure) => self.failed(failure),
             };
             let wants_trial = black_hole.ordinary(course);
@@ -102,7 +114,9 @@ impl Outgoing {
 
     /// Sends one long message in small packets, and waits for its answer.
     fn trial(&self, attempt: usize, filler: u8, in_flight: &mut InFlight) -> Course {
-        let Ok((mut channel, _pass)) = self.open(attempt, Size::Small) else {
+        let Ok((mut channel, _pass)) =
+            self.open(attempt, Size::Small, limits::BEAT_CONNECT_TIMEOUT)
+        else {
             return Course::Failed;
         };
         let deadline = clock::now() + limits::BEAT_SILENCE;
@@ -185,14 +199,20 @@ impl Outgoing {
         // With a long interval, silence is what lasts longer than a few beats.
         let usual_silence = limits::BEAT_SILENCE.max(self.interval * 3);
         let mut heard = clock::now();
-        let (mut next_beat, mut next_full) = (heard, heard);
+        let (mut next_beat, mut last_full) = (heard, None);
+        let mut packer: Option<Packer> = None;
         while !self.wake.stopped() {
             while let Some((sequence, answer)) = channel.take_message()? {
                 pass.check()?;
                 heard = clock::now();
                 self.note_answer(channel, in_flight);
+                if self.pulse.filler().is_some_and(|filler| answer.last() == Some(&filler)) {
+                    packer.get_or_insert_default();
+                }
                 let out = self.links.outage().holds(Kind::Heartbeat);
                 if let Some(sent_at) = in_flight.answered(sequence).filter(|_| !out) {
+                    in_flight.round_trip = heard.since(sent_at);
+                    self.note(|link| link.round_trip.note(in_flight.round_trip));
                     self.pulse.answered(self.peer, sent_at, &answer);
                 }
             }
@@ -200,7 +220,7 @@ impl Outgoing {
             if channel.ended() {
                 return Err(ErrorKind::UnexpectedEof.into());
             }
-            let silence = usual_silence + self.pulse.patience();
+            let silence = usual_silence + in_flight.round_trip + self.pulse.patience();
             if now.since(heard) >= silence {
                 return Err(ErrorKind::TimedOut.into());
             }
@@ -209,9 +229,13 @@ impl Outgoing {
                 // While the last heartbeat has not left, another one would not help.
                 if !channel.backlogged() && !self.links.outage().holds(Kind::Heartbeat) {
                     let mut beat = self.pulse.beat(self.peer);
-                    if let Some(filler) = self.pulse.filler().filter(|_| now >= next_full) {
+                    if let Some(packer) = &mut packer {
+                        beat = packer.pack(beat);
+                    }
+                    let is_due = last_full.is_none_or(|at| now.since(at) >= self.full_every());
+                    if let Some(filler) = self.pulse.filler().filter(|_| is_due) {
                         beat.resize(beat.len().max(channel.full_bytes()), filler);
-                        next_full = now + limits::BEAT_FULL_EVERY;
+                        last_full = Some(now);
                     }
                     channel.send(in_flight.sent(now, self.links.disks().own_tick()), &beat)?;
                 }
@@ -222,17 +246,28 @@ impl Outgoing {
         Ok(())
     }
 
-    /// A connection past its greeting, on any of the peer's addresses, within the limit.
-    fn open(&self, attempt: usize, size: Size) -> Result<(Channel, Pass), Failure> {
-        let deadline = clock::now() + limits::BEAT_CONNECT_TIMEOUT + self.pulse.patience();
+    fn full_every(&self) -> Duration {
+        if self.pulse.is_idle() { limits::BEAT_FULL_IDLE_EVERY } else { limits::BEAT_FULL_EVERY }
+    }
+
+    /// A connection past its greeting, on any of the peer's addresses. Each step has the limit.
+    fn open(
+        &self,
+        attempt: usize,
+        size: Size,
+        limit: Duration,
+    ) -> Result<(Channel, Pass), Failure> {
+        let limit = limit + self.pulse.patience();
+        let deadline = clock::now() + limit;
         let unresolved = |source| Failure::Lost(Error::Unreachable { far: self.far(), source });
         let mut addresses = self.addresses().map_err(unresolved)?;
         // A silent address uses up the whole limit: begin with another one each time.
-        let first = attempt % addresses.len();
+        // The second summand lets each of them have a long attempt.
+        let first = (attempt + attempt / limits::BEAT_LONG_ATTEMPT_EVERY) % addresses.len();
         addresses.rotate_left(first);
         let mut failure = None;
         for address in addresses {
-            match self.open_at(address, size, deadline) {
+            match self.open_at(address, size, deadline, limit) {
                 Ok(opened) => return Ok(opened),
                 // Refused counts only when every address refuses.
                 Err(Failure::Refused(_)) if failure.is_some() => {}
@@ -246,9 +281,11 @@ impl Outgoing {
         &self,
         address: SocketAddr,
         size: Size,
-        deadline: Moment,
+        connect_by: Moment,
+        limit: Duration,
     ) -> Result<(Channel, Pass), Failure> {
-        let socket = self.connect(address, size, deadline)?;
+        let socket = self.connect(address, size, connect_by)?;
+        let mut deadline = clock::now() + limit;
         let (tls, disks) = (self.links.tls(), self.links.disks());
         let call = tls.call(self.peer, Kind::Heartbeat, disks.own().as_ref());
         let call = call.map_err(Failure::Lost)?;
@@ -256,7 +293,11 @@ impl Outgoing {
             .map_err(|e| Failure::Lost(Error::Certificate(e.to_string())))?;
         let mut channel = Channel::new(socket, client.into());
         loop {
+            let was_handshaking = channel.is_handshaking();
             let turned = channel.turn(&self.wake, deadline, false);
+            if was_handshaking && !channel.is_handshaking() {
+                deadline = clock::now() + limit;
+            }
             let greeting = if channel.is_handshaking() { None } else { channel.take_greeting() };
             match greeting.map(|greeting| greeted(greeting, &self.far(), address.ip(), disks)) {
                 Some(Ok(mut pass)) => {

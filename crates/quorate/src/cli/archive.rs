@@ -140,7 +140,7 @@ fn parts(archive: &str) -> Result<(String, String)> {
 async fn of_cluster(global: &Global, access: &Access, needs_own: bool) -> Result<Opened> {
     let hint = "without a running node, name the archive, such as --archive /mnt/backups";
     let document = config::current(global).await.context(hint)?.document;
-    let to = document.archive.to.context(
+    let to = document.archive.to.clone().context(
         "the cluster has no archive: set archive.to in the cluster document (`quorate config edit`)",
     )?;
     if operate::fetch_status(global).await?.led_by_other().is_some() {

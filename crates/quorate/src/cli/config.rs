@@ -275,7 +275,7 @@ async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool
         return Err(Failure::Refused(list.join("\n")).into());
     }
     let change = difference(&in_full(&now.document)?, &in_full(&document)?);
-    if document == now.document {
+    if document == *now.document {
         if global.json {
             println!("{}", json!({ "version": now.version, "notes": [] }));
         } else {

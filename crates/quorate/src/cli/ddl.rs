@@ -15,7 +15,7 @@ pub(crate) async fn check(global: &Global, file: &str) -> Result<()> {
     let text = text_file::read(file.as_ref())?;
     // Without a cluster the answer is only less exact.
     let document = config::current(global).await.ok().map(|v| v.document);
-    let findings = ddl::check(&text, document.as_ref())?;
+    let findings = ddl::check(&text, document.as_deref())?;
     if global.json {
         println!("{}", serde_json::to_string_pretty(&findings)?);
     } else {

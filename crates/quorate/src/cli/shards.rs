@@ -191,8 +191,9 @@ async fn set_up<E: Endpoint<Request: Clone, Response = Readiness>>(
             how.yes,
         )?;
         let mut now = config::current(global).await?;
-        now.document.postgresql.retain(|name, _| !settings.contains_key(&name.to_lowercase()));
-        now.document.postgresql.extend(settings);
+        let document = std::sync::Arc::make_mut(&mut now.document);
+        document.postgresql.retain(|name, _| !settings.contains_key(&name.to_lowercase()));
+        document.postgresql.extend(settings);
         let document = quorate_api::tier::spelled_out(&now.document);
         call::<SetDocument>(
             global,

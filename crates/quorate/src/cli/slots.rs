@@ -79,7 +79,7 @@ async fn edit(
     change: impl Fn(&mut Document) -> Result<()>,
 ) -> Result<()> {
     let attempt = async |now: &DocumentVersion| {
-        let mut document = now.document.clone();
+        let mut document = (*now.document).clone();
         change(&mut document)?;
         let problems: Vec<String> = document.validate().iter().map(ToString::to_string).collect();
         if !problems.is_empty() {

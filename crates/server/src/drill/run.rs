@@ -438,7 +438,7 @@ impl Run {
             replaced: self.replaced,
             led_anew: seen.led_anew,
         };
-        let targets = self.node.parts.consensus.state().document().targets;
+        let targets = self.node.parts.consensus.state().document().targets.clone();
         let checks = drill::judge(self.plan.drill, &measures, &course, &targets);
         let outcome = drill::outcome(&course, &checks);
         let record = Record {

@@ -39,7 +39,13 @@ fn snapshot() -> Snapshot {
         quorate_gateway::PoolMetrics { idle: 2, open: 5, waiting: 1, ..Default::default() },
     );
     let gateway = Metrics { clients: 7, accounts: vec![account], ..Metrics::default() };
-    Snapshot { status, gateway, events: 42, process: process() }
+    Snapshot {
+        status,
+        gateway,
+        events: 42,
+        raft_timeouts: vec![(quorate_consensus::Timeout::Request, 3)],
+        process: process(),
+    }
 }
 
 fn text_with(report: quorate_api::slots::SlotsReport) -> String {

@@ -231,12 +231,14 @@ fn switchover(to: Option<NodeId>, picture: &Picture) -> Result<Consequence, Stri
         return Err(format!("{writer} is the writer already"));
     }
     let candidate = match to {
-        None => status.candidates.iter().find(|c| c.eligible).ok_or(
+        None => status.candidates.iter().find(|c| c.suits_switchover()).ok_or(
             "no standby could take over now: see the section 'Next writer' for the reasons",
         )?,
         Some(to) => match status.candidates.iter().find(|c| c.node == to) {
             None => return Err(format!("{to} cannot become the writer: it holds no data")),
-            Some(c) if !c.eligible => return Err(format!("{to} cannot take over: {}", c.because)),
+            Some(c) if !c.suits_switchover() => {
+                return Err(format!("{to} cannot take over: {}", c.because));
+            }
             Some(c) => c,
         },
     };
@@ -364,7 +366,7 @@ pub(super) fn offers(viewer: Viewer, picture: &Picture) -> Markup {
     let status = &picture.status;
     // Sorted by name and without reasons, which change with every commit: the list must not change
     // while a person chooses.
-    let able = status.candidates.iter().filter(|c| c.eligible);
+    let able = status.candidates.iter().filter(|c| c.suits_switchover());
     let able: BTreeSet<NodeId> = able.map(|c| c.node).collect();
     let standbys = data_nodes(status).filter(|n| status.writer != Some(*n));
     html! {

@@ -136,7 +136,7 @@ impl Source for Local {
         let (metrics, review, panels) = tokio::join!(meter, review, panels);
         // Read last, to include changes made during the requests above.
         let state = api.node.parts.consensus.state();
-        let document = state.document();
+        let document = state.document_copy();
         Picture {
             status: api.node.status(),
             traffic: metrics

@@ -299,7 +299,7 @@ mod tests {
             Node { kind: NodeKind::Data, link: text(), gateway: text(), web: text(), zone: text() };
         state.nodes = ["n1", "n2", "n3"].map(|name| (id(name), node.clone())).into();
         let document: Document = toml::from_str(document).unwrap();
-        state.documents.push_back(DocumentVersion { version: 1, at: 0, document });
+        state.documents.push_back(DocumentVersion { version: 1, at: 0, document: document.into() });
         let cohort = cohort.iter().map(|name| id(name)).collect();
         state.authority.rules = vec![Rule { generation: 1, cohort, policy: Policy::Copies(2) }];
         (state.authority.writer, state.authority.phase) = (Some(id("n1")), Phase::Serving);

@@ -122,7 +122,7 @@ fn check_target(api: &Api, to: Option<NodeId>, allow_unfit: bool) -> Result<(), 
     }
     match status.candidates.iter().find(|c| c.node == to) {
         Some(c) if c.unfit && !allow_unfit => Err(refuse_unfit(c)),
-        Some(c) if c.eligible || c.unfit => match no_room(&status, to) {
+        Some(c) if c.suits_switchover() || c.unfit => match no_room(&status, to) {
             Some(why) => Err(refused(format!("{to} cannot become the writer now: {why}"))),
             None => Ok(()),
         },
@@ -158,7 +158,7 @@ pub(crate) async fn hand_over(api: &Api, ask: SwitchoverRequest) -> Reply<Switch
     check_target(api, to, allow_unfit)?;
     let status = api.node.status();
     // Without a target, the election could prefer the present writer to an unfit standby.
-    let best = status.candidates.iter().find(|c| c.eligible || c.unfit);
+    let best = status.candidates.iter().find(|c| c.suits_switchover() || c.unfit);
     let to = to.or(best.filter(|best| best.unfit).map(|best| best.node));
     if let Some(unfit) = status.candidates.iter().find(|c| c.unfit && Some(c.node) == to) {
         if !allow_unfit {
@@ -186,7 +186,7 @@ async fn is_planned(api: &Api, term: Term, target: Option<NodeId>) -> bool {
     let mut state = api.node.parts.consensus.watch();
     let plan = Some(authority::Switchover { term, target, to_follower: false });
     let planned = state.wait_for(|s| s.authority.term > term || s.authority.switchover == plan);
-    timeout(OUTCOME_WAIT, planned).await.is_ok_and(|seen| seen.is_ok())
+    timeout(api.node.slowness().stretch(OUTCOME_WAIT), planned).await.is_ok_and(|seen| seen.is_ok())
 }
 
 async fn failover(api: Api, ask: FailoverRequest) -> Reply<Failover> {
@@ -286,7 +286,7 @@ async fn restart(api: Api, ask: RestartRequest) -> Reply<Restart> {
         return Err(refused(format!("{me} is a witness: it has no server to restart")));
     }
     let status = api.node.status();
-    if status.writer == Some(me) && status.candidates.iter().any(|c| c.eligible) {
+    if status.writer == Some(me) && status.candidates.iter().any(|c| c.suits_switchover()) {
         return Err(refused(format!(
             "{me} is the writer: use `quorate restart --rolling`, or `quorate switchover` first"
         )));

@@ -187,7 +187,10 @@ fn examples_and_sample_answers_fit_their_schemas() {
     let document = Document { regions: quorate_fixture::regions_spec(), ..Document::default() };
     for (path, answer) in [
         ("/api/status", json!(status)),
-        ("/api/config", json!([SpelledOut(DocumentVersion { version: 1, at: 2, document })])),
+        (
+            "/api/config",
+            json!([SpelledOut(DocumentVersion { version: 1, at: 2, document: document.into() })]),
+        ),
         ("/api/slots", json!(quorate_fixture::slots(4))),
         ("/api/tables", json!(quorate_fixture::tables())),
         ("/api/pools", json!(quorate_fixture::traffic())),

@@ -75,7 +75,7 @@ async fn set_document(api: Api, ask: DocumentRequest) -> Reply<SetDocument> {
     let mut document = read_document(ask.document)?;
     let state = current_state(&api).await;
     if !names_defaults {
-        document.defaults = state.document().defaults;
+        document.defaults = state.document().defaults.clone();
     }
     if !names_level {
         document.gateway.consistency = state.document().gateway.consistency.when_left_out();
@@ -172,7 +172,7 @@ fn unknown_nodes(state: &ClusterState, document: &Document) -> Vec<Invalid> {
 pub(super) async fn remove_entry(api: &Api, name: NodeId) {
     for _ in 0..FORGET_TRIES {
         let Ok(state) = api.node.parts.consensus.read().await else { continue };
-        let mut document = state.document();
+        let mut document = state.document_copy();
         if state.nodes.contains_key(&name) || document.nodes.remove(&name).is_none() {
             return;
         }
@@ -247,7 +247,7 @@ mod tests {
     }
 
     fn kept(version: u64, document: Document) -> DocumentVersion {
-        DocumentVersion { version, at: 0, document }
+        DocumentVersion { version, at: 0, document: document.into() }
     }
 
     #[test]

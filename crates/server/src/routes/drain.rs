@@ -14,7 +14,7 @@ pub(super) fn routes() -> Routes {
 
 async fn drain(api: Api, DrainRequest { node }: DrainRequest) -> Reply<Drain> {
     let status = api.node.status();
-    if status.writer == Some(node) && !status.candidates.iter().any(|it| it.eligible) {
+    if status.writer == Some(node) && !status.candidates.iter().any(|it| it.suits_switchover()) {
         let reasons = status.candidates.iter().map(|it| format!("\n  {}: {}", it.node, it.because));
         return Err(refused(format!(
             "{node} is the writer, and no standby can take over. Try again when one can{}",

@@ -24,6 +24,7 @@ async fn counters(api: &Api) -> Result<quorate_gateway::Metrics, Problem> {
 /// All metrics as text.
 async fn exposition(api: &Api) -> Result<String, Problem> {
     let snapshot = metrics::Snapshot {
+        raft_timeouts: api.node.parts.consensus.timeouts(),
         status: api.node.status(),
         gateway: counters(api).await?,
         events: api.node.parts.consensus.state().events.back().map_or(0, |e| e.seq),

@@ -213,7 +213,7 @@ fn is_turn(node: &Node, state: &State, lacked: Duration) -> bool {
 
 /// Drops the slots from this node's time as the writer, once another writer answers for them.
 async fn drop_leftovers(state: &State, local: &Session, facts: &Facts) -> Result<(), Error> {
-    let specs = state.document().slots;
+    let specs = state.document().slots.clone();
     let is_settled = |name: &String| {
         let is_judged = state.slots.get(name).is_none_or(|it| it.term == state.authority.term);
         specs.get(name).is_some_and(|it| !state.lead.leads() || it.is_carried() && is_judged)
@@ -237,8 +237,9 @@ async fn writers_record(
     state: &State,
 ) -> Result<(Session, Option<Record>), Error> {
     let writer = reach_writer(node, database, state).await?;
-    let late = Error::Timeout { what: "reading the writer's saved slots", after: RECORD_WAIT };
-    let facts = timeout(RECORD_WAIT, writer.facts()).await.unwrap_or(Err(late))?;
+    let after = node.slowness().stretch(RECORD_WAIT);
+    let late = Error::Timeout { what: "reading the writer's saved slots", after };
+    let facts = timeout(after, writer.facts()).await.unwrap_or(Err(late))?;
     Ok((writer, facts.record))
 }
 

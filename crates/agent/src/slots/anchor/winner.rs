@@ -131,6 +131,7 @@ impl Winner {
         if self.moved.is_empty() && self.stayed.is_empty() {
             return;
         }
+        let limit = self.node.slowness().stretch(RECORD_WAIT);
         let signed = Arc::new(Notify::new());
         let notice = Arc::clone(&signed);
         quorate_tasks::spawn("slot-copies", async move {
@@ -138,7 +139,7 @@ impl Winner {
             let lasts = || node.parts.consensus.state().authority.term == term;
             only_while(lasts, Box::pin(self.restore(promoted, &notice))).await;
         });
-        let _ = timeout(RECORD_WAIT, signed.notified()).await;
+        let _ = timeout(limit, signed.notified()).await;
     }
 
     async fn restore(&mut self, promoted: Promoted, signed: &Notify) {

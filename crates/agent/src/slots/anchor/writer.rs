@@ -142,7 +142,8 @@ pub(crate) async fn before_switchover(node: &Node) {
         node.state_is(|state| saved.keys().all(|name| state.slots.contains_key(name))).await;
         Ok::<_, Error>(())
     };
-    if !matches!(timeout(LAST_SAVE_WAIT, Box::pin(save)).await, Ok(Ok(()))) {
+    if !matches!(timeout(node.slowness().stretch(LAST_SAVE_WAIT), Box::pin(save)).await, Ok(Ok(())))
+    {
         tracing::info!("the switchover goes on with the slots' positions of the last save");
     }
 }

@@ -58,7 +58,11 @@ fn a_new_key_needs_a_full_backup_and_a_removed_one_does_not() {
         for (version, encrypt_to) in (0..).zip(documents) {
             let mut document = Document::default();
             document.archive.encrypt_to = keys(encrypt_to);
-            state.documents.push_back(DocumentVersion { version, at: version * 60_000, document });
+            state.documents.push_back(DocumentVersion {
+                version,
+                at: version * 60_000,
+                document: document.into(),
+            });
         }
         has_other_keys(&archive.listing(), &archive.backups[1], &state)
     };

@@ -29,7 +29,7 @@ pub(in crate::cli) async fn restore(
         let mut notes = Vec::new();
         for version in quorate_backup::documents(&**store)? {
             match version {
-                Ok(version) => return Ok((Some(version.document), notes)),
+                Ok(version) => return Ok((Some(Document::clone(&version.document)), notes)),
                 Err(error @ (Error::Damaged { .. } | Error::Store(StoreError::Key { .. }))) => {
                     notes.push(format!("Quorate skips a version of the cluster document: {error}"));
                 }

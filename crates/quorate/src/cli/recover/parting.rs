@@ -23,7 +23,7 @@ impl Parting {
     /// `keep` is `--keep-archive`, and `altered` whether PostgreSQL's own files turn archiving on.
     pub(super) fn of(state: &State, me: NodeId, keep: bool, altered: bool, suffix: String) -> Self {
         let mut this = Self::default();
-        let mut document = state.document();
+        let mut document = state.document_copy();
         let is_on = |(name, value): (&String, &String)| {
             name.eq_ignore_ascii_case(ARCHIVE_MODE) && !value.eq_ignore_ascii_case("off")
         };
@@ -42,7 +42,7 @@ impl Parting {
         }
         // A removed node would never take a backup.
         document.backup.from.take_if(|from| *from != me);
-        if document != state.document() {
+        if document != *state.document() {
             let expect_version = state.document_version();
             this.changes.push(Change::SetDocument { expect_version, document });
         }
@@ -55,7 +55,7 @@ impl Parting {
         if state.documents.iter().all(|version| version.document.archive.to.is_none()) {
             return;
         }
-        let to = state.document().archive.to;
+        let to = state.document().archive.to.clone();
         let path = |folder: &str| Some(format!("{}/{folder}", to.as_ref()?.trim_end_matches('/')));
         let present = path(state.archive_folder());
         let change = if keep {
@@ -96,7 +96,7 @@ mod tests {
     fn after(document: &str, keep: bool) -> (State, String) {
         let mut state = State { cluster_id: "c1".to_owned(), ..State::default() };
         let document = toml::from_str(document).unwrap();
-        state.documents.push_back(DocumentVersion { version: 1, at: 0, document });
+        state.documents.push_back(DocumentVersion { version: 1, at: 0, document: document.into() });
         let parting = Parting::of(&state, node("n3"), keep, false, "0a".to_owned());
         for change in parting.changes {
             assert_eq!(state.apply(&Command { at: 1, change }), quorate_core::Answer::Done);
@@ -110,7 +110,7 @@ mod tests {
                         [postgresql]\nArchive_Mode = 'always'\narchive_command = 'true'\n";
         let (state, notes) = after(document, false);
         assert_eq!((state.archive_folder(), state.document().backup.from), ("c1-0a", None));
-        let settings: Vec<_> = state.document().postgresql.into_values().collect();
+        let settings: Vec<_> = state.document().postgresql.values().cloned().collect();
         assert_eq!(settings, ["true", "off"]);
         for part in ["/mnt/a/c1-0a,", "--archive /mnt/a/c1`", "archive_mode = off"] {
             assert!(notes.contains(part), "{part} in {notes}");

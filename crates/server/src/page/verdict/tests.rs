@@ -121,7 +121,10 @@ fn each_finding_has_one_severity_in_the_api_the_page_metrics_and_alerts() {
         assert_eq!(page.sentence.starts_with("All is well"), *severity == Severity::Info, "{id}");
 
         let (gateway, process) = Default::default();
-        let metrics = exposition(Snapshot { status, gateway, events: 0, process }, |_, _| Ok(()));
+        let metrics = exposition(
+            Snapshot { status, gateway, events: 0, raft_timeouts: Vec::new(), process },
+            |_, _| Ok(()),
+        );
         let series = format!("{{id={id:?},subject={subject:?},severity=\"{severity}\"}} 1.0");
         assert!(metrics.unwrap().contains(&format!("quorate_finding{series}")), "{series}");
 

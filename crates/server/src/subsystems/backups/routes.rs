@@ -121,7 +121,7 @@ async fn replace(api: Api, ask: ReplaceRequest) -> Reply<ReplaceDatabase> {
 /// Moves the cluster to a new folder below `archive.to`. The former one stays as it is.
 async fn new_folder(api: Api, (): ()) -> Reply<NewArchiveFolder> {
     let state = api.node.parts.consensus.state();
-    let to = state.document().archive.to;
+    let to = state.document().archive.to.clone();
     let to = to.ok_or_else(|| refused("the cluster has no archive: set archive.to first"))?;
     let suffix = crate::random::folder_suffix().map_err(|e| unavailable(format!("{e:#}")))?;
     let path = |folder: &str| format!("{}/{folder}", to.trim_end_matches('/'));

@@ -8,14 +8,18 @@
 //! Each stream between nodes has its own connection, and TLS names the stream's kind in clear text
 //! (ALPN in the first message). So a fault can affect only some kinds, for instance everything
 //! except WAL.
+//!
+//! A cable also has a round trip, which outlasts its faults. A new connection costs one, as TCP's
+//! handshake does, although the dialling side spends it waiting for its first answer.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
+use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -23,6 +27,10 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::limits::CABLE_CHUNK;
 use crate::runtime::runtime;
+
+mod in_flight;
+
+use in_flight::InFlight;
 
 /// The state of one direction of a cable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,6 +88,14 @@ pub struct Cable {
 struct Shared {
     target: SocketAddr,
     policy: watch::Sender<Policy>,
+    round_trip_us: AtomicU64,
+    carried: AtomicU64,
+}
+
+impl Shared {
+    fn round_trip(&self) -> Duration {
+        Duration::from_micros(self.round_trip_us.load(Ordering::Relaxed))
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -128,7 +144,8 @@ impl Cable {
         let addr = listener.local_addr()?;
         let (policy, _) =
             watch::channel(Policy { mode: Mode::UP, affected: Affected::All, rest: Mode::UP });
-        let shared = Arc::new(Shared { target, policy });
+        let shared =
+            Arc::new(Shared { target, policy, round_trip_us: 0.into(), carried: 0.into() });
         let task = runtime().spawn(accept(listener, Arc::clone(&shared)));
         Ok(Self { addr, shared, task })
     }
@@ -151,6 +168,16 @@ impl Cable {
     /// Switches the mode for some connections, and another one for the rest.
     pub fn set_each(&self, mode: Mode, affected: Affected, rest: Mode) {
         self.shared.policy.send_replace(Policy { mode, affected, rest });
+    }
+
+    /// Sets the round trip of all connections, present and future.
+    pub fn set_round_trip(&self, round_trip: Duration) {
+        self.shared.round_trip_us.store(round_trip.as_micros() as u64, Ordering::Relaxed);
+    }
+
+    /// The bytes that have passed in both directions, without the headers of TCP and IP.
+    pub fn carried(&self) -> u64 {
+        self.shared.carried.load(Ordering::Relaxed)
     }
 
     /// The present mode.
@@ -179,6 +206,10 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
 }
 
 async fn carry(mut client: TcpStream, shared: &Shared) {
+    let handshake = shared.round_trip();
+    if !handshake.is_zero() {
+        tokio::time::sleep(handshake).await;
+    }
     let mut policy = shared.policy.subscribe();
     let kind = Kind::new();
     let held = !policy.borrow_and_update().open(&kind);
@@ -195,8 +226,8 @@ async fn carry(mut client: TcpStream, shared: &Shared) {
     let ended = {
         let (from_client, to_client) = client.split();
         let (from_server, to_server) = server.split();
-        let there = Pump { kind: &kind, way: Way::There, policy: policy.clone() };
-        let back = Pump { kind: &kind, way: Way::Back, policy };
+        let there = Pump { shared, kind: &kind, way: Way::There, policy: policy.clone() };
+        let back = Pump { shared, kind: &kind, way: Way::Back, policy };
         tokio::try_join!(there.run(from_client, to_server), back.run(from_server, to_client))
     };
     if ended.is_err() {
@@ -247,6 +278,7 @@ fn reset(stream: &TcpStream) {
 }
 
 struct Pump<'a> {
+    shared: &'a Shared,
     kind: &'a Kind,
     way: Way,
     policy: watch::Receiver<Policy>,
@@ -254,18 +286,21 @@ struct Pump<'a> {
 
 impl Pump<'_> {
     /// Carries one direction until its end. An error means that the connection must be reset.
-    async fn run(mut self, mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> std::io::Result<()> {
-        let mut chunk = vec![0; CABLE_CHUNK];
+    async fn run(mut self, from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> std::io::Result<()> {
+        let shared = self.shared;
+        let mut in_flight = InFlight::new(from);
         loop {
-            let read = from.read(&mut chunk).await;
-            if let (Way::There, Ok(n)) = (self.way, &read) {
-                name_kind(self.kind, &chunk[..*n]);
+            let read = in_flight.next(|| shared.round_trip() / 2).await;
+            if let (Way::There, Ok(bytes)) = (self.way, &read) {
+                name_kind(self.kind, bytes);
             }
             self.passage().await;
-            match read? {
-                0 => return to.shutdown().await,
-                n => to.write_all(&chunk[..n]).await?,
+            let bytes = read?;
+            if bytes.is_empty() {
+                return to.shutdown().await;
             }
+            shared.carried.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+            to.write_all(&bytes).await?;
         }
     }
 
@@ -372,6 +407,37 @@ mod tests {
         client.write_all(b"slow").unwrap();
         arrives(&mut server, b"slow");
         assert!(sent.elapsed() >= SHORT);
+    }
+
+    #[test]
+    fn a_new_connection_costs_a_round_trip_also_after_a_repair() {
+        let (cable, _c, _s, listener) = pair();
+        cable.set_round_trip(SHORT);
+        cable.set(Mode::UP);
+        let dialled = std::time::Instant::now();
+        let mut client = TcpStream::connect(cable.addr()).unwrap();
+        client.write_all(b"ping").unwrap();
+        let (mut server, _) = listener.accept().unwrap();
+        arrives(&mut server, b"ping");
+        server.write_all(b"pong").unwrap();
+        arrives(&mut client, b"pong");
+        assert!(dialled.elapsed() >= 2 * SHORT);
+        assert_eq!(cable.carried(), 8);
+    }
+
+    #[test]
+    fn a_long_cable_carries_many_pieces_at_once_and_in_order() {
+        let (cable, mut client, mut server, _l) = pair();
+        cable.set_round_trip(2 * SHORT);
+        // One after the other, these pieces would take twice the limit.
+        let sent = (0..100).map(|piece| vec![piece; CABLE_CHUNK]).collect::<Vec<_>>().concat();
+        let copy = sent.clone();
+        let began = std::time::Instant::now();
+        std::thread::spawn(move || client.write_all(&copy).unwrap());
+        let mut got = Vec::new();
+        server.read_to_end(&mut got).unwrap();
+        assert!(got == sent, "{} of {} bytes arrived, or in disorder", got.len(), sent.len());
+        assert!(began.elapsed() < LONG);
     }
 
     #[test]

@@ -20,7 +20,8 @@ const LIBRARY: &str = "flushes.so";
 const CONTROL_BYTES: usize = 4096;
 const DELAY_AT: u64 = 0;
 const FAILURE_AT: u64 = 4;
-const FAILING_AT: u64 = 8;
+const WAL_DELAY_AT: u64 = 8;
+const FAILING_AT: u64 = 12;
 
 /// The programs. Dropping this removes them.
 #[derive(Debug)]
@@ -66,6 +67,12 @@ impl Flushes {
     /// Changes the delay of all running servers.
     pub fn set_delay(&self, delay: Duration) -> Result<()> {
         self.set_time(DELAY_AT, delay)
+    }
+
+    /// Delays only the flushes of WAL and of the control file. After a crash, PostgreSQL flushes a
+    /// thousand unchanged files, for which even a slow disk has nothing to write.
+    pub fn set_wal_delay(&self, delay: Duration) -> Result<()> {
+        self.set_time(WAL_DELAY_AT, delay)
     }
 
     /// Each flush of a file with this in its path takes `after`, which is not zero, and then fails.

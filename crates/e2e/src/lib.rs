@@ -36,6 +36,7 @@ pub mod regress;
 pub mod sandbox;
 pub mod scenario;
 pub mod shards;
+pub mod slowness;
 pub mod status;
 pub mod tables;
 pub mod wire;

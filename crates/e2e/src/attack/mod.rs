@@ -17,7 +17,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use crate::cluster::FileSystem;
+use crate::cluster::{FileSystem, Node};
+use crate::random::Random;
+use crate::slowness::Slowness;
 use crate::{Builder, Cluster, limits};
 
 pub mod client;
@@ -62,6 +64,8 @@ pub struct Attack {
     pub with_features: bool,
     /// Whether a batch job rewrites a table that exceeds the buffers.
     pub with_data: bool,
+    /// Whether each round draws lasting round trips and flush times.
+    pub with_slowness: bool,
     /// Real drivers that write beside the workloads.
     pub drivers: Vec<Driver>,
 }
@@ -114,7 +118,7 @@ impl Attack {
                 features = self.with_features.then(|| Features::start(new)).transpose()?;
             }
             let cluster = cluster.as_mut().context("a cluster was made")?;
-            let plan = self.plan(number, left);
+            let plan = self.plan(cluster, number, left);
             let kinds: Vec<_> = plan.kinds.iter().map(Kind::to_string).collect();
             eprintln!("--- round {number}, seed {}: {}", plan.seed, kinds.join(" "));
             let mut outcome = round::run(cluster, plan, clock, stop)
@@ -144,6 +148,9 @@ impl Attack {
         if self.with_features {
             builder = builder.tables();
         }
+        if self.with_slowness {
+            builder = builder.throttled_disks()?;
+        }
         let mib = if self.with_data { data::DISK_MIB } else { limits::DISK_MIB };
         let mut file_systems = [FileSystem::Xfs, FileSystem::Ext4];
         file_systems.rotate_left(number.div_ceil(2) % 2);
@@ -162,11 +169,14 @@ impl Attack {
         builder.start()
     }
 
-    fn plan(&self, number: usize, left: Duration) -> Plan {
+    fn plan(&self, cluster: &Cluster, number: usize, left: Duration) -> Plan {
         let kinds = if self.kinds.is_empty() { Kind::of_round(number) } else { self.kinds.clone() };
+        let seed = self.seed.wrapping_add(number as u64);
+        let nodes: Vec<_> = cluster.nodes().iter().map(Node::name).collect();
         Plan {
             number,
-            seed: self.seed.wrapping_add(number as u64),
+            seed,
+            slowness: self.with_slowness.then(|| Slowness::draw(&nodes, &mut Random::new(seed))),
             kinds,
             drivers: self.drivers.clone(),
             with_data: self.with_data,
@@ -179,7 +189,10 @@ impl Attack {
 /// Saves a round's histories, reports and log files.
 fn keep(dir: &Path, cluster: &Cluster, outcome: &Outcome) -> Result<()> {
     std::fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
-    let mut words = format!("seed {}\n{}\n", outcome.plan.seed, outcome.trouble.join("\n"));
+    let mut words = format!("seed {}\n", outcome.plan.seed);
+    for line in outcome.slowness().iter().chain(&outcome.trouble) {
+        words += &format!("{line}\n");
+    }
     for judged in &outcome.judged {
         let history =
             judged.history.write(&format!("{} of seed {}", judged.kind, outcome.plan.seed));

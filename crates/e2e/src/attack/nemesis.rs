@@ -13,6 +13,7 @@ use crate::random::Random;
 use crate::{Cluster, limits, local, postgres};
 
 mod half_dead;
+mod lost_writer;
 mod resolver;
 
 /// A kind of fault.
@@ -470,7 +471,7 @@ impl Striker<'_> {
         crate::process::postmaster(&self.cluster.node(&writer)?.data_dir())?;
         self.say(format!("kill postmaster {writer}, lose {standby} with WAL of the next writer"));
         let _ = self.cluster.kill_postmaster(&writer);
-        let deadline = Instant::now() + limits::RECOVER;
+        let deadline = Instant::now() + self.cluster.recovery_limit();
         while postgres::newest_timeline(&data)? == before && Instant::now() < deadline {
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -486,7 +487,7 @@ impl Striker<'_> {
         for copies in ["3", "2"] {
             self.say(format!("set copies {copies}"));
             // Without a majority, no node accepts the document: try again.
-            let deadline = Instant::now() + limits::RECOVER;
+            let deadline = Instant::now() + self.cluster.recovery_limit();
             let nodes = self.names();
             let set = ["config", "set", "copies", copies];
             while !nodes.iter().any(|n| self.cluster.command(n, &set).is_ok()) {

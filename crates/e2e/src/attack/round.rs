@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use quorate_history::ambiguous::{self, Answers};
-use quorate_history::{Fault, Recorded, Report};
+use quorate_history::{Fault, Moment, Recorded, Report};
 
 use super::client::{Client, Clock, PLACE, Scene, pace};
 use super::data::{self, BatchJob};
@@ -16,6 +16,7 @@ use super::drivers::{Applications, Driver, DriverReport, FULL_MIX};
 use super::nemesis::{Nemesis, Striker};
 use super::workloads::{Kind, Workload};
 use crate::random::Random;
+use crate::slowness::Slowness;
 use crate::{Cluster, check, limits};
 
 /// The plan of a round.
@@ -31,6 +32,9 @@ pub struct Plan {
     pub drivers: Vec<Driver>,
     /// Whether a batch job rewrites a large table beside the workloads.
     pub with_data: bool,
+    /// Slowness that lasts through all faults and the recovery. The last fault is then the loss of
+    /// the writer, which the others must replace in time.
+    pub slowness: Option<Slowness>,
     /// Faults to choose from.
     pub nemeses: Vec<Nemesis>,
     /// How long faults go on.
@@ -72,6 +76,8 @@ pub struct Outcome {
     pub struck: BTreeMap<Nemesis, usize>,
     /// Answers to COMMITs of the workload `ambiguous`.
     pub answers: Answers,
+    /// In a slow round, the time from the loss of the writer to the next write.
+    pub failover: Option<Duration>,
     /// Other problems: copies that differ, a cluster that does not recover, errors in log files.
     pub trouble: Vec<String>,
 }
@@ -80,6 +86,16 @@ impl Outcome {
     /// Whether there are no problems.
     pub fn is_good(&self) -> bool {
         self.trouble.is_empty() && self.judged.iter().all(|j| j.report.is_good())
+    }
+
+    /// Describes the round's slowness, if it had any, and the failover under it.
+    pub fn slowness(&self) -> Option<String> {
+        let slowness = self.plan.slowness.as_ref()?;
+        let limit = limits::RECOVER + slowness.added_to_failover();
+        Some(match self.failover {
+            Some(time) => format!("{slowness}; failover in {time:.1?} of at most {limit:.1?}"),
+            None => format!("{slowness}; no failover"),
+        })
     }
 }
 
@@ -103,18 +119,26 @@ pub fn run(cluster: &mut Cluster, plan: Plan, clock: Clock, stop: &AtomicBool) -
         Applications::start(&plan.drivers, &FULL_MIX, &scene, plan.number, plan.seed)?;
     let running = begin(&plan, &scene, &mut reader, &mut random)?;
     let mut trouble = Vec::new();
-    note(&mut trouble, "at the beginning", flows(&running));
+    if let Some(slowness) = &plan.slowness {
+        eprintln!("         {slowness}");
+        cluster.set_slowness(slowness.clone())?;
+    }
+    note(&mut trouble, "at the beginning", flows(cluster, &running));
     note(&mut trouble, "at the beginning", applications.wait_for_writes());
-    let (struck, faults) = attack(cluster, &plan, &mut random, clock, stop, &mut trouble);
+    let mut striker = Striker { cluster, random: &mut random, clock, stop, faults: Vec::new() };
+    let struck = attack(&mut striker, &plan, &mut trouble);
+    let failover = fail_over_slowly(&mut striker, &plan, &mut trouble)?;
+    let faults = striker.faults;
     if !stop.load(Ordering::Relaxed) {
         note(
             &mut trouble,
             "after the faults",
             cluster.wait_healthy_within(plan.rejoin()).map(drop),
         );
-        note(&mut trouble, "after the faults", flows(&running));
+        note(&mut trouble, "after the faults", flows(cluster, &running));
         note(&mut trouble, "after the faults", applications.wait_for_writes());
     }
+    cluster.set_slowness(Slowness::default())?;
     let end = clock.now();
     scene.stop.store(true, Ordering::Relaxed);
     let drivers = applications.finish().unwrap_or_else(|error| {
@@ -122,28 +146,7 @@ pub fn run(cluster: &mut Cluster, plan: Plan, clock: Clock, stop: &AtomicBool) -
         Vec::new()
     });
     trouble.extend(drivers.iter().flat_map(|report| report.problems.clone()));
-    let mut judged = Vec::new();
-    for Running { kind, workload, clients } in running {
-        for client in clients {
-            client.join().map_err(|_| anyhow::anyhow!("a client of {kind} failed"))?;
-        }
-        let pause = workload.pulse().pause_until(end);
-        let history = match workload.finish(&mut reader) {
-            Ok(history) => with_faults(history, &faults),
-            Err(error) => {
-                trouble.push(format!("{kind} cannot be read at the end: {error:#}"));
-                continue;
-            }
-        };
-        let report = history.check();
-        judged.push(Judged {
-            kind,
-            history,
-            report,
-            pause,
-            reads_on_replicas: workload.reads_on_replicas(),
-        });
-    }
+    let judged = judge(running, &mut reader, &faults, end, &mut trouble)?;
     if let Some(job) = job {
         note(&mut trouble, "the batch job", job.finish(&mut reader));
     }
@@ -153,7 +156,15 @@ pub fn run(cluster: &mut Cluster, plan: Plan, clock: Clock, stop: &AtomicBool) -
         Recorded::Ambiguous(history) => Some(ambiguous::answers(history)),
         _ => None,
     });
-    Ok(Outcome { plan, judged, drivers, struck, answers: answers.unwrap_or_default(), trouble })
+    Ok(Outcome {
+        plan,
+        judged,
+        drivers,
+        struck,
+        answers: answers.unwrap_or_default(),
+        failover,
+        trouble,
+    })
 }
 
 fn begin(
@@ -182,6 +193,39 @@ fn begin(
     Ok(running)
 }
 
+/// Waits for the clients to end, and checks each workload's history.
+fn judge(
+    running: Vec<Running>,
+    reader: &mut Client,
+    faults: &[Fault],
+    end: Moment,
+    trouble: &mut Vec<String>,
+) -> Result<Vec<Judged>> {
+    let mut judged = Vec::new();
+    for Running { kind, workload, clients } in running {
+        for client in clients {
+            client.join().map_err(|_| anyhow::anyhow!("a client of {kind} failed"))?;
+        }
+        let pause = workload.pulse().pause_until(end);
+        let history = match workload.finish(reader) {
+            Ok(history) => with_faults(history, faults),
+            Err(error) => {
+                trouble.push(format!("{kind} cannot be read at the end: {error:#}"));
+                continue;
+            }
+        };
+        let report = history.check();
+        judged.push(Judged {
+            kind,
+            history,
+            report,
+            pause,
+            reads_on_replicas: workload.reads_on_replicas(),
+        });
+    }
+    Ok(judged)
+}
+
 fn work(workload: &dyn Workload, mut client: Client) {
     while !client.stopped() {
         if client.connect() {
@@ -192,16 +236,16 @@ fn work(workload: &dyn Workload, mut client: Client) {
 }
 
 /// Waits until every workload has a new acknowledged write.
-fn flows(running: &[Running]) -> Result<()> {
+fn flows(cluster: &Cluster, running: &[Running]) -> Result<()> {
     let since: Vec<usize> = running.iter().map(|r| r.workload.pulse().writes).collect();
-    let deadline = Instant::now() + limits::RECOVER;
+    let limit = cluster.recovery_limit();
+    let deadline = Instant::now() + limit;
     for (running, since) in running.iter().zip(since) {
         while running.workload.pulse().writes <= since {
             anyhow::ensure!(
                 Instant::now() < deadline,
-                "no write of {} was acknowledged for {:?}",
-                running.kind,
-                limits::RECOVER
+                "no write of {} was acknowledged for {limit:?}",
+                running.kind
             );
             std::thread::sleep(limits::POLL);
         }
@@ -211,18 +255,15 @@ fn flows(running: &[Running]) -> Result<()> {
 
 /// Injects faults until the time is over.
 fn attack(
-    cluster: &mut Cluster,
+    striker: &mut Striker<'_>,
     plan: &Plan,
-    random: &mut Random,
-    clock: Clock,
-    stop: &AtomicBool,
     trouble: &mut Vec<String>,
-) -> (BTreeMap<Nemesis, usize>, Vec<Fault>) {
+) -> BTreeMap<Nemesis, usize> {
+    let stop = striker.stop;
     let mut struck: BTreeMap<Nemesis, usize> = BTreeMap::new();
     let end = Instant::now() + plan.length;
     let over = || Instant::now() >= end || stop.load(Ordering::Relaxed);
     let mut left: Vec<Nemesis> = Vec::new();
-    let mut striker = Striker { cluster, random, clock, stop, faults: Vec::new() };
     while !over() && !plan.nemeses.is_empty() {
         // Each fault occurs once, in random order, before any occurs again.
         if left.is_empty() {
@@ -254,7 +295,25 @@ fn attack(
     while !over() {
         std::thread::sleep(limits::POLL);
     }
-    (struck, striker.faults)
+    struck
+}
+
+/// Ends the faults of a slow round with the loss of the writer. Returns the pause of writes.
+fn fail_over_slowly(
+    striker: &mut Striker<'_>,
+    plan: &Plan,
+    trouble: &mut Vec<String>,
+) -> Result<Option<Duration>> {
+    if plan.slowness.is_some() && trouble.is_empty() && !striker.stop.load(Ordering::Relaxed) {
+        let healthy = striker.cluster.wait_healthy_within(plan.rejoin());
+        match healthy.and_then(|_| striker.lose_writer()) {
+            Ok(pause) => return Ok(Some(pause)),
+            Err(error) => trouble.push(format!("the loss of the writer: {error:#}")),
+        }
+    }
+    // The safety checks need a cluster that works, also if the slowness has stopped it.
+    striker.cluster.set_slowness(Slowness::default())?;
+    Ok(None)
 }
 
 fn note(trouble: &mut Vec<String>, when: &str, done: Result<()>) {

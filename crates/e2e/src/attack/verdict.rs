@@ -20,6 +20,7 @@ pub struct Verdict {
     drivers: BTreeMap<Driver, DriverRow>,
     struck: BTreeMap<Nemesis, usize>,
     answers: Answers,
+    slowness: Vec<String>,
     trouble: Vec<String>,
     interrupted: bool,
 }
@@ -84,6 +85,8 @@ impl Verdict {
         self.answers.wrong += outcome.answers.wrong;
         let number = outcome.plan.number;
         let seed = outcome.plan.seed;
+        let slowness = outcome.slowness();
+        self.slowness.extend(slowness.map(|it| format!("round {number} (seed {seed}): {it}")));
         let trouble = outcome.trouble.iter();
         self.trouble.extend(trouble.map(|t| format!("round {number} (seed {seed}): {t}")));
     }
@@ -186,6 +189,9 @@ impl fmt::Display for Verdict {
             "COMMITs of the workload ambiguous: {sent} sent; answered committed {committed}, rolled \
              back {rolled_back}, unknown {unknown}; wrong {wrong}"
         )?;
+        for slowness in &self.slowness {
+            writeln!(f, "slowness: {slowness}")?;
+        }
         for trouble in &self.trouble {
             writeln!(f, "trouble: {trouble}")?;
         }

@@ -4,14 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 
 use anyhow::{Context, Result, bail};
 
+use super::speed::Throttle;
 use super::{Cluster, FileSystem, Node, namespaces, template};
 use crate::binary::{Binary, Ports};
 use crate::cable::Cable;
 use crate::name_server::{self, Answers};
+use crate::slowness::Slowness;
 use crate::workload::{self, Login};
 use crate::{limits, postgres, sandbox};
 
@@ -35,6 +38,7 @@ pub struct Builder {
     disks: Option<u32>,
     images: Option<FileSystem>,
     pub(super) without_fsync: bool,
+    pub(super) throttles: BTreeMap<String, Arc<Throttle>>,
     env: Vec<(String, String, String)>,
     zones: BTreeMap<String, String>,
     config: toml::Table,
@@ -161,6 +165,19 @@ impl Builder {
         self
     }
 
+    /// Lets [`Cluster::set_slowness`] delay the flushes of the nodes that are chosen so far.
+    pub fn throttled_disks(mut self) -> Result<Self> {
+        let data = (1..=self.data_nodes).map(|i| format!("n{i}"));
+        for node in data.chain(self.witness.then(|| "w1".to_owned())) {
+            let programs = self.postgres_bin.remove(&node).map_or_else(postgres::bin_dir, Ok)?;
+            let throttle = Throttle::new(&programs)?;
+            let (key, library) = throttle.quorate.preload();
+            self = self.env(&node, key, &library).postgres_bin(&node, &throttle.postgres.bin_dir());
+            self.throttles.insert(node, Arc::new(throttle));
+        }
+        Ok(self)
+    }
+
     /// Gives a node's process an environment variable.
     #[must_use]
     pub fn env(mut self, node: &str, key: &str, value: &str) -> Self {
@@ -250,6 +267,7 @@ impl Builder {
             },
             workloads: std::sync::atomic::AtomicI64::new(0),
             mounted: Vec::new(),
+            slowness: Slowness::default(),
             builder: self.clone(),
         };
         if let Some(file_system) = self.images {

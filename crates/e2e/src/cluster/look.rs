@@ -154,6 +154,7 @@ impl Cluster {
         what: &str,
         mut condition: impl FnMut() -> Option<T>,
     ) -> Result<T> {
+        let within = within + self.slowness.added_to_failover();
         let deadline = Instant::now() + within;
         loop {
             if let Some(found) = condition() {

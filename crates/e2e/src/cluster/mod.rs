@@ -11,6 +11,7 @@ use rustix::process::Pid;
 
 use crate::binary::{Binary, Namespace, Ports};
 use crate::cable::Cable;
+use crate::slowness::Slowness;
 use crate::workload::{Gateway, Login, Options, Workload};
 use crate::{limits, logs, process};
 
@@ -24,6 +25,7 @@ mod look;
 mod namespaces;
 mod packets;
 mod readiness;
+mod speed;
 mod starvation;
 mod template;
 
@@ -49,6 +51,7 @@ pub struct Cluster {
     workloads: std::sync::atomic::AtomicI64,
     /// File systems of nodes.
     mounted: Vec<PathBuf>,
+    slowness: Slowness,
     /// How it was made.
     builder: Builder,
 }
@@ -112,6 +115,11 @@ impl Cluster {
             .with_context(|| format!("no cable {from} to {to}"))
     }
 
+    /// The bytes that the nodes have sent each other so far, without the headers of TCP and IP.
+    pub fn bytes_between_nodes(&self) -> u64 {
+        self.cables.values().map(Cable::carried).sum()
+    }
+
     /// The superuser.
     pub fn login(&self) -> &Login {
         &self.login
@@ -170,13 +178,13 @@ impl Cluster {
     /// Repeats a command until it succeeds. The cluster may refuse it for a moment, such as a
     /// switchover to a standby that lags.
     pub fn command_until_done(&self, node: &str, args: &[&str]) -> Result<serde_json::Value> {
-        let deadline = Instant::now() + limits::RECOVER;
+        let deadline = Instant::now() + self.recovery_limit();
         loop {
             match self.command(node, args) {
                 Ok(answer) => return Ok(answer),
                 Err(_) if Instant::now() < deadline => std::thread::sleep(limits::POLL),
                 Err(error) => {
-                    let (within, args) = (limits::RECOVER, args.join(" "));
+                    let (within, args) = (self.recovery_limit(), args.join(" "));
                     let why = format!("{error:#}");
                     let why = why.lines().next().unwrap_or_default();
                     let error = anyhow!("waited {within:?} in vain until {args} was done: {why}");

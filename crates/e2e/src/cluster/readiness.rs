@@ -69,7 +69,8 @@ impl Cluster {
         if !node.is_ready() {
             return Found::NotReady;
         }
-        let session = Session::within(node.gateway(), &self.login, &[], limits::READY_ANSWER);
+        let limit = limits::READY_ANSWER + self.slowness.added_to_answer();
+        let session = Session::within(node.gateway(), &self.login, &[], limit);
         match session.and_then(|mut session| session.simple(QUESTION)?.ok()) {
             Ok(_) => Found::Serves,
             Err(error) if node.is_ready() => Found::Fails(format!("{error:#}")),

@@ -31,6 +31,7 @@ fn a_mixed_round_keeps_every_promise() -> Result<()> {
         nemeses,
         drivers: Vec::new(),
         with_data: false,
+        slowness: None,
         length: Duration::from_secs(30),
     };
     let outcome = round::run(&mut cluster, plan, Clock::start(), &AtomicBool::new(false))
@@ -63,8 +64,16 @@ fn fresh_reads_are_linearizable_and_mostly_on_replicas() -> Result<()> {
         Nemesis::ReplayPause,
     ];
     let (kinds, length) = (vec![Kind::LinearFresh], Duration::from_secs(50));
-    let plan =
-        Plan { number: 0, seed: 3, kinds, nemeses, drivers: Vec::new(), with_data: false, length };
+    let plan = Plan {
+        number: 0,
+        seed: 3,
+        kinds,
+        nemeses,
+        drivers: Vec::new(),
+        with_data: false,
+        slowness: None,
+        length,
+    };
     let outcome = round::run(&mut cluster, plan, Clock::start(), &AtomicBool::new(false))
         .or_else(|e| cluster.explain(e))?;
     let judged = outcome.judged.first().with_context(|| format!("{:?}", outcome.trouble))?;
@@ -91,6 +100,7 @@ fn attack_on_real_disks(nemeses: &[Nemesis], seconds: u64, without_fsync: bool) 
         with_features: false,
         drivers: Vec::new(),
         with_data: false,
+        with_slowness: false,
     };
     attack.run(&AtomicBool::new(false))
 }
@@ -138,6 +148,7 @@ fn a_round_in_which_rows_vanish_is_caught() -> Result<()> {
         nemeses: Vec::new(),
         drivers: Vec::new(),
         with_data: false,
+        slowness: None,
         length: Duration::from_secs(12),
     };
     let writer = cluster.wait_writer()?;

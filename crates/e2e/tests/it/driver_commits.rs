@@ -58,6 +58,7 @@ fn every_driver_reports_true_outcomes_under_faults() -> Result<()> {
         kinds: Vec::new(),
         drivers: Driver::all(),
         with_data: false,
+        slowness: None,
         nemeses: vec![
             Nemesis::KillPostmaster,
             Nemesis::HostGone,

@@ -49,6 +49,10 @@ struct Options {
     /// Also run a batch job on a table of four times the buffers, and check it after each round.
     #[arg(long)]
     with_data: bool,
+    /// Give each round lasting round trips up to 300 ms and flushes up to 1 s, and require a
+    /// failover under them.
+    #[arg(long, conflicts_with = "without_fsync")]
+    with_slowness: bool,
     /// Also write through real drivers: all, or these, separated by commas.
     #[arg(long, value_name = "DRIVER", value_delimiter = ',', num_args = 0..=1)]
     with_drivers: Option<Vec<Driver>>,
@@ -121,6 +125,7 @@ fn attack(options: &Options) -> Result<Attack> {
         settings: options.set.clone(),
         with_features: options.with_features,
         with_data: options.with_data,
+        with_slowness: options.with_slowness,
         drivers: match options.with_drivers.as_deref() {
             None => Vec::new(),
             Some([]) => Driver::all(),

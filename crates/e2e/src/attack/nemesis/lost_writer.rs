@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, anyhow, bail};
 
 use super::Striker;
 use crate::limits;
@@ -13,11 +13,14 @@ use crate::wire::Session;
 const WRITE: &str = "CREATE TABLE IF NOT EXISTS public.liveness ();
     GRANT SELECT ON public.liveness TO PUBLIC;
     INSERT INTO public.liveness DEFAULT VALUES";
+/// A reaction to the last fault shows in the status only after a few flushes. If it takes the only
+/// standby out of the commit rule, the cluster rightly refuses to fail over.
+const CALM: Duration = Duration::from_secs(5);
 
 impl Striker<'_> {
     /// Loses the writer of a healthy cluster, and returns the time until a write succeeds.
     pub fn lose_writer(&mut self) -> Result<Duration> {
-        let writer = self.cluster.wait_healthy()?.writer.context("there is no writer")?;
+        let writer = self.settled_writer()?;
         let survivor = self.random.pick(&self.cluster.others(&writer)).clone();
         let lost = Instant::now();
         if self.random.below(2) == 0 {
@@ -27,9 +30,25 @@ impl Striker<'_> {
             self.say(format!("kill {writer} until a write through {survivor} succeeds"));
             self.cluster.kill_quorate(&writer)?;
         }
-        let pause = self.write_through(&survivor, lost).or_else(|e| self.cluster.explain(e));
+        let pause = self.write_through(&survivor, lost);
+        let pause = pause.map_err(|error| anyhow!("{error}\n{}", self.cluster.portrait()));
         self.start(&writer)?;
         pause
+    }
+
+    /// Waits until the cluster is healthy, and its term and commit rule have lasted.
+    fn settled_writer(&self) -> Result<String> {
+        let mut last = None;
+        let mut since = Instant::now();
+        self.cluster.wait_until(limits::REJOIN, "the term and the commit rule are settled", || {
+            let status = self.cluster.healthy()?;
+            let now = Some((status.term, status.authority.rules.last()?.generation));
+            if now != last {
+                last = now;
+                since = Instant::now();
+            }
+            status.writer.filter(|_| since.elapsed() > CALM)
+        })
     }
 
     fn write_through(&self, node: &str, since: Instant) -> Result<Duration> {

@@ -169,7 +169,8 @@ impl Cluster {
         Ok(())
     }
 
-    fn output(&self, node: &str, args: &[&str]) -> Result<(std::process::ExitStatus, String)> {
+    /// Runs a command. Returns how it ended, and all that it has printed.
+    pub fn output(&self, node: &str, args: &[&str]) -> Result<(std::process::ExitStatus, String)> {
         let mut command = std::process::Command::new(self.binary.path());
         let output = command.args(args).arg("--dir").arg(self.node(node)?.dir()).output()?;
         Ok((output.status, String::from_utf8([output.stdout, output.stderr].concat())?))

@@ -16,7 +16,7 @@ pub(crate) fn patient() -> Options {
 
 /// Waits until every client of the workload gets acknowledgements again.
 pub(crate) fn flows(cluster: &Cluster, workload: &Workload) -> Result<()> {
-    let flowing = workload.wait_acks_since(Instant::now(), limits::RECOVER);
+    let flowing = workload.wait_acks_since(Instant::now(), cluster.recovery_limit());
     flowing.or_else(|e| cluster.explain(e))
 }
 

@@ -25,6 +25,7 @@ pub const MODULES_ON_ALL: &[&str] = &[
     "comparison",
     "crashes",
     "cut_off",
+    "distance",
     "driver_commits",
     "ended_waits",
     "hangs",

@@ -42,7 +42,7 @@ pub fn bench(args: &[String]) -> Result<()> {
     if args.first().is_some_and(|bench| bench == "stack") {
         haproxy()?;
     }
-    if args.first().is_some_and(|bench| bench == "failover" || bench == "suspicion") {
+    if args.first().is_some_and(|it| ["failover", "suspicion", "distance"].contains(&it.as_str())) {
         fault_programs()?;
     }
     if args.first().is_some_and(|bench| bench == "backup") && !on_path("pgbackrest") {

@@ -10,6 +10,7 @@ use quorate_e2e::binary::Binary;
 
 mod backup;
 mod demo;
+mod distance;
 mod failover;
 mod gateway;
 mod idle;
@@ -39,6 +40,8 @@ pub(crate) enum Bench {
     Failover(failover::Options),
     /// For values of `suspect_after_ms`: the pause after a host is lost, and needless failovers.
     Suspicion(suspicion::Options),
+    /// Pauses on loopback, the round trips of switchovers and logins, the forecast, idle traffic.
+    Distance(distance::Options),
     /// Cost of the gateway, compared with PgBouncer and a direct connection to the same PostgreSQL.
     Gateway(gateway::Options),
     /// Reads on three nodes at `fresh`, compared with `strong`, with and without a CPU quota.
@@ -124,6 +127,7 @@ fn main() -> Result<()> {
     match Cli::parse().bench {
         Bench::Failover(options) => failover::run(&options),
         Bench::Suspicion(options) => suspicion::run(&options),
+        Bench::Distance(options) => distance::run(&options),
         Bench::Gateway(options) => gateway::run(&options),
         Bench::Reads(options) => gateway::reads::run(&options),
         Bench::Stack(options) => gateway::stack::run(&options),

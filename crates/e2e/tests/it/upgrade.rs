@@ -1,4 +1,4 @@
-//! Upgrades from the first release and the last one, node by node, while clients write.
+//! Upgrades from earlier releases, node by node, while clients write.
 
 use std::collections::BTreeSet;
 
@@ -247,6 +247,12 @@ fn a_released_cluster_is_upgraded_node_by_node() -> Result<()> {
 
 #[test]
 #[ignore = "long, release 0.4.0"]
+fn a_cluster_of_0_4_0_is_upgraded_node_by_node() -> Result<()> {
+    upgrade_node_by_node()
+}
+
+#[test]
+#[ignore = "long, release 0.5.0"]
 fn a_cluster_of_the_last_release_is_upgraded_node_by_node() -> Result<()> {
     upgrade_node_by_node()
 }

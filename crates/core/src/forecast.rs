@@ -21,6 +21,8 @@ pub struct Forecast {
     pub pause: Duration,
     /// The standby for which the first commit would wait longest.
     pub slowest: (NodeId, Backlog),
+    /// The lines and disks of the nodes that would take part.
+    pub slowness: Slowness,
 }
 
 /// The forecast. `None` if the standbys could not go on without the writer, or if that is not known.
@@ -39,8 +41,8 @@ pub fn forecast(view: &ClusterView<'_>) -> Option<Forecast> {
     let restart = Duration::from_millis(restarts.max().unwrap_or(0));
     let witnesses = state.nodes.iter().filter(|(_, node)| node.kind == NodeKind::Witness);
     let involved = backlogs.keys().chain(witnesses.map(|(name, _)| name));
-    let slowness = Slowness::among(view, involved.copied()).failover();
-    Some(Forecast { pause: forecast.pause + restart + slowness, ..forecast })
+    let slowness = Slowness::among(view, involved.copied());
+    Some(Forecast { pause: forecast.pause + restart + slowness.failover(), slowness, ..forecast })
 }
 
 /// The WAL on its disk makes the winner, not its replay, so the slowest standby may win. The others
@@ -58,7 +60,7 @@ fn of(rule: &Rule, backlogs: &BTreeMap<NodeId, Backlog>, least_copies: u8) -> Op
     };
     let (node, backlog) = backlogs.iter().max_by_key(|(_, backlog)| backlog.ms)?;
     let pause = ELECTION + Duration::from_millis(backlog.ms) + degrading;
-    Some(Forecast { pause, slowest: (*node, *backlog) })
+    Some(Forecast { pause, slowest: (*node, *backlog), slowness: Slowness::default() })
 }
 
 #[cfg(test)]

@@ -232,6 +232,23 @@ fn contradictions_name_the_option_to_change() {
 }
 
 #[test]
+fn a_pause_counts_round_trips_and_flushes_up_to_their_limits() {
+    let request = |round_trip, flush| Request {
+        regions: names("eu"),
+        round_trips: vec![("eu".to_owned(), "eu".to_owned(), ms(round_trip))],
+        flush: Some(ms(flush)),
+        ..Request::default()
+    };
+    let pause = |request| plan(&request).unwrap().recovery.faults[0].at_most;
+    assert_eq!(pause(request(101, 1)) - pause(request(1, 1)), ms(1400));
+    assert_eq!(pause(request(1, 101)) - pause(request(1, 1)), ms(2200));
+    for (request, option) in [(request(1600, 1), "--rtt"), (request(1, 2500), "--flush")] {
+        let error = refused(&request);
+        assert!(error.contains("a failover bears") && error.contains(option), "{error}");
+    }
+}
+
+#[test]
 fn the_loss_of_a_host_takes_as_long_as_measured() {
     let plan = plan(&Request { recover_within: Some(ms(3000)), ..Request::default() }).unwrap();
     // Measured pauses take up to 2.05 s, so the limits must not promise less.

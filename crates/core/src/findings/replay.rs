@@ -26,8 +26,20 @@ pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
 }
 
 fn slow_failover(scene: &Scene<'_>) -> Option<Finding> {
-    let Forecast { pause, slowest: (node, backlog) } = forecast(scene.view)?;
+    let Forecast { pause, slowest: (node, backlog), slowness } = forecast(scene.view)?;
     let hold = Duration::from_millis(scene.document.gateway.hold_ms);
+    if pause > hold && slowness.failover() > Duration::from_millis(backlog.ms.max(BUDGET_MS)) {
+        let sentence = format!(
+            "a failover would pause writes for about {}, because round trips take up to {} and \
+             flushes up to {}. Clients would get errors after {}",
+            roughly(pause),
+            seconds(slowness.round_trip),
+            seconds(slowness.flush),
+            seconds(hold)
+        );
+        let remedy = "Check the disks and the network, or raise `gateway.hold_ms`";
+        return Some(Finding::new(AREA, "slow-failover", sentence).remedy(remedy));
+    }
     // With a very short `hold_ms`, replay is not the cause.
     if pause <= hold || backlog.ms <= BUDGET_MS {
         return None;

@@ -88,6 +88,9 @@ fn the_forecast_counts_round_trips_and_flushes_between_the_survivors() {
     assert_eq!(pause(&mut seen), 1800);
     seen.status("b").symptoms.flush_ms = Some(100);
     assert_eq!(pause(&mut seen), 4000);
+    assert_eq!(seen.finding("slow-failover"), None);
+    seen.status("b").symptoms.flush_ms = Some(900);
+    expect![[""]].assert_eq(&seen.finding("slow-failover").unwrap());
 }
 
 #[test]

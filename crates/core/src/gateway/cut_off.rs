@@ -15,6 +15,12 @@ use crate::limits::{
 use crate::status::NodeStatus;
 use crate::{Moment, NodeId, Term};
 
+/// Flushes that a node may need to record a new term: one under way, and one for each phase.
+const FLUSHES_PER_TERM: u32 = 4;
+
+/// A disk whose flush takes longer counts as hung, so that clients do not wait for it.
+const SLOW_FLUSH_MAX: Duration = Duration::from_secs(3);
+
 /// What keeps a gateway from the writer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Obstacle {
@@ -105,7 +111,7 @@ impl CutOffWatch {
             return None;
         };
         let needed = match obstacle {
-            Obstacle::Behind { .. } => BEHIND_AFTER,
+            Obstacle::Behind { .. } => BEHIND_AFTER + time_to_record(view),
             _ => CUT_OFF_CONFIRMED,
         };
         self.is_cut_off |= view.now.since(*self.since.get_or_insert(view.now)) >= needed;
@@ -149,6 +155,12 @@ fn obstacle(view: &ClusterView<'_>, own: &OwnFacts, began: Moment) -> Option<Obs
     // An overloaded host is late for every gateway.
     let is_overloaded = is_starved(view, writer) || is_starved(view, view.me);
     (!is_overloaded).then_some(Obstacle::NoConnection { writer, error })
+}
+
+/// How long this node's disk may need for a new term, if it is slow but works.
+fn time_to_record(view: &ClusterView<'_>) -> Duration {
+    let flush = view.status(view.me).and_then(|status| status.disk_ms).map(Duration::from_millis);
+    flush.filter(|flush| *flush <= SLOW_FLUSH_MAX).unwrap_or_default() * FLUSHES_PER_TERM
 }
 
 /// The silence after which another node counts as unreachable.

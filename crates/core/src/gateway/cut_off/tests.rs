@@ -169,6 +169,18 @@ fn a_node_that_cannot_record_the_new_term_sends_clients_on() {
 }
 
 #[test]
+fn a_slow_disk_gets_time_to_record_the_new_term_but_a_hung_one_does_not() {
+    for (disk_ms, sent_on_ms) in [(1000, 6100), (3001, 2100)] {
+        let mut world = World::three();
+        let writer =
+            WriterStatus { term: Term(5), serving: true, leased: true, ..Default::default() };
+        world.status("n3").writer = Some(writer);
+        world.status("n1").disk_ms = Some(disk_ms);
+        assert_eq!(world.wait().map(|(ms, _)| ms), Some(sent_on_ms));
+    }
+}
+
+#[test]
 fn a_node_without_consensus_serves_only_as_the_writer() {
     let mut world = World::three();
     world.own.consensus_stopped = true;

@@ -22,6 +22,7 @@ pub mod listener;
 mod metrics;
 mod net;
 pub mod nodes;
+mod patience;
 mod pool;
 mod protocol;
 mod read_options;

@@ -84,7 +84,7 @@ pub const SESSIONS_MAX: usize = 1_000;
 /// How long a client may take to read why its session ends.
 pub const GOODBYE_WAIT: Duration = Duration::from_secs(1);
 
-/// How long a cancel request may take in all.
+/// How long a cancel request may take, apart from dialling.
 pub const CANCEL_WAIT: Duration = Duration::from_secs(5);
 
 /// Cancel requests that a thread passes to all other gateways at a time. Anybody may send one.
@@ -180,7 +180,8 @@ pub const VACATE_PAUSES: [Duration; 3] =
 /// Longest time for all rounds: PostgreSQL's own wait for other sessions (`CountOtherDBBackends`).
 pub const VACATE_WAIT: Duration = Duration::from_secs(5);
 
-/// How long a pool waits for other threads and nodes to close an idle connection.
+/// How long a pool waits for other threads and nodes to close an idle connection, apart from
+/// dialling.
 pub const EVICTION_WAIT: Duration = Duration::from_secs(1);
 
 /// After so many runs of a transaction without a `lastval()` or `currval()` behind it, none is
@@ -246,7 +247,8 @@ pub const GREETING_MAX: usize = 64 * 1024;
 /// How long the console and the metrics wait for the gateway's threads.
 pub const THREAD_WAIT: Duration = Duration::from_secs(5);
 
-/// How long opening a server connection may take.
+/// How long opening a server connection, or a lookup on another node, may take at the first try.
+/// Dialling does not count.
 pub const OPEN_WAIT: Duration = Duration::from_secs(5);
 
 /// How long a connected server may take to list a database's functions.
@@ -282,6 +284,10 @@ pub const PAUSE_TOLD: u32 = 20;
 /// for a writer; but the client of a login may have other addresses to try.
 pub const ROLE_WAIT_MS: u64 = 3_000;
 
+/// How long the lookup of a login's role may take with its queue and all tries: PostgreSQL's own
+/// `authentication_timeout`.
+pub const LOOKUP_WAIT: Duration = Duration::from_secs(60);
+
 /// Bytes of a name that PostgreSQL uses; it cuts off the rest.
 pub const NAME_MAX: usize = 63;
 
@@ -294,7 +300,7 @@ pub const ROLE_AGE_MS: u64 = 1_000;
 /// Age up to which the gateway relies on the default isolation level that it has read.
 pub(crate) const ISOLATION_AGE_MS: u64 = 4000;
 
-/// How long a login waits for its role's rights and settings.
+/// How long a login waits for its role's rights and settings, apart from round trips.
 pub const RIGHTS_WAIT: Duration = Duration::from_millis(500);
 
 /// Roles that a thread remembers.

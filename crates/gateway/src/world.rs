@@ -28,6 +28,8 @@ pub struct View {
     pub writer: Option<Writer>,
     /// How far away that is.
     pub writer_distance: Option<Distance>,
+    /// While there is no writer: the other node that most likely serves next.
+    pub next_writer: Option<NodeId>,
     /// The writer's node runs a release before 0.5.0, whose gate does not read PostgreSQL's log.
     pub older_writer: bool,
     /// Why there is no writer, as one sentence.
@@ -287,7 +289,8 @@ pub trait World: Send + Sync + 'static {
     /// A position that every commit acknowledged by the local writer so far is at or before.
     fn acknowledged(&self) -> Token;
 
-    /// Opens a stream to [`crate::Sessions`] of another node.
+    /// Opens a stream to [`crate::Sessions`] of another node. Has a deadline of its own, so callers
+    /// need none.
     fn dial(&self, node: NodeId) -> BoxFuture<'_, Result<BoxStream, String>>;
 
     /// Looks up a role in PostgreSQL. Asks the writer, or the server here if the writer does not

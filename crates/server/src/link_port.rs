@@ -117,10 +117,7 @@ fn serve_stream(
     incoming: Incoming,
 ) {
     let peer = incoming.peer;
-    let state = node.parts.consensus.state();
-    // A removed node still has a valid certificate, so check the membership. If this node knows no
-    // members yet, it has just joined and must accept the cluster's streams.
-    if !state.nodes.is_empty() && !state.nodes.contains_key(&peer) {
+    if !is_member(node, peer) {
         tracing::debug!(
             %peer,
             kind = ?incoming.kind,
@@ -148,8 +145,9 @@ fn serve_stream(
         }
         Kind::Sql => {
             let sessions = Arc::clone(sessions);
+            let here = Arc::clone(node);
             let serving = async move {
-                if let Err(e) = sessions.serve(incoming.stream).await {
+                if let Err(e) = sessions.serve(incoming.stream, || is_member(&here, peer)).await {
                     tracing::debug!(%peer, error = %e, "a session ended");
                 }
             };
@@ -165,6 +163,13 @@ fn serve_stream(
         Kind::Join => {}
         _ => drop(subsystems.iter().try_fold(incoming, |stream, s| s.serve_stream(stream))),
     }
+}
+
+/// A removed node still has a valid certificate, so check the membership. If this node knows no
+/// members yet, it has just joined and must accept the cluster's streams.
+fn is_member(node: &Node, peer: NodeId) -> bool {
+    let state = node.parts.consensus.state();
+    state.nodes.is_empty() || state.nodes.contains_key(&peer)
 }
 
 /// Serves a stream until its node is lost. TCP would notice the loss only after a quarter of an

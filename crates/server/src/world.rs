@@ -22,7 +22,8 @@ use quorate_core::lag::Ends;
 use quorate_core::slots::DiskLevel;
 use quorate_core::status::Lag;
 use quorate_core::{Lsn, Moment, NodeId, State, Term};
-use quorate_gateway::nodes::remote;
+use quorate_gateway::nodes::lookups::Lookups;
+use quorate_gateway::nodes::outcome;
 use quorate_gateway::{
     Bound, BoxStream, Distance, Fate, Found, Local, Made, Role, Token, Transaction, View, Writer,
 };
@@ -43,8 +44,6 @@ const IDLE_VIEW_EVERY: Duration = Duration::from_millis(250);
 /// Silence after which running reads move to another server, if no part of their result has
 /// arrived. Longer than the silence that stops new reads, because a long read must start again.
 const ANSWER_SILENCE: Duration = Duration::from_secs(3);
-/// Pause between two checks of a transaction that is still running.
-const FATE_POLL: Duration = Duration::from_millis(5);
 
 /// Pause before a query to the local server is repeated after an error.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
@@ -66,6 +65,7 @@ pub(crate) struct Cluster {
     /// Permits for clients' replication connections to the local server.
     senders: Arc<Semaphore>,
     reach: Arc<Reach>,
+    lookups: Lookups,
     /// The node's runtime. The gateway's threads have their own.
     runtime: tokio::runtime::Handle,
     /// Closes the gateway of a new cluster. `None` unless `quorate start` runs the node.
@@ -94,6 +94,7 @@ impl Cluster {
             reach: Reach::new(Arc::clone(node)),
             runtime: tokio::runtime::Handle::current(),
             forming,
+            lookups: Lookups::default(),
             directories: Arc::default(),
             user_lookups: Arc::new(Semaphore::new(USER_LOOKUPS_MAX)),
         });
@@ -177,7 +178,10 @@ impl Cluster {
         wanted.max_lag_ms += follower::unmeasured_ms(&self.node, &state);
         let distance = |node| self.distance(&state, node);
         let peers = self.node.parts.health.peers();
+        let awaits_writer = writer.is_none() && cut_off.is_none() && follows.is_none();
         View {
+            next_writer: next_writer(authority)
+                .filter(|node| awaits_writer && *node != self.node.parts.me),
             writer_distance: writer.map(|writer| distance(writer.node)),
             acknowledged: writer.and_then(|writer| self.acknowledged_by(writer)),
             older_writer: authority.writer.is_some_and(|writer| self.is_older(writer)),
@@ -337,6 +341,15 @@ impl Cluster {
     }
 }
 
+/// The node that most likely serves next, if none does now.
+fn next_writer(authority: &Authority) -> Option<NodeId> {
+    match (authority.phase, &authority.switchover) {
+        (Phase::Serving, Some(switchover)) => switchover.target,
+        (Phase::Electing, _) => authority.preferred,
+        (Phase::Granted | Phase::Serving, _) => authority.writer,
+    }
+}
+
 /// Time since a node's last heartbeat. The maximum if its process has ended.
 fn silence(peer: &Peer, now: Moment) -> Duration {
     match peer.heard {
@@ -401,15 +414,16 @@ impl quorate_gateway::World for Cluster {
             // Ask the writer first, because it has the newest passwords. If it does not answer, use
             // the local copy.
             if let Some(writer) = writer.filter(|w| !w.here && !view.silent.contains(&w.node))
-                && let Ok(stream) = self.dial(writer.node).await
-                && let Ok(role) = remote::role(stream, &name).await
+                && let Ok(role) = self.lookups.role(self, writer.node, &name).await
             {
                 return Ok(Found { role, sure: true });
             }
             if view.follows.is_some() {
                 let nearest = view.replicas.iter().min_by_key(|replica| replica.distance);
                 let role = match nearest.filter(|replica| !replica.here) {
-                    Some(replica) => remote::role(self.dial(replica.node).await?, &name)
+                    Some(replica) => self
+                        .lookups
+                        .role(self, replica.node, &name)
                         .await
                         .map_err(|e| e.to_string())?,
                     None => self.role_here(name).await?,
@@ -512,22 +526,7 @@ impl quorate_gateway::World for Cluster {
     }
 
     fn fate(&self, transaction: Transaction) -> BoxFuture<'_, Fate> {
-        Box::pin(async move {
-            let hold = Duration::from_millis(self.view().wanted.hold_ms);
-            let found = async {
-                loop {
-                    // This node will not learn the fate. The client can ask another node.
-                    if self.view().cut_off.is_some() || self.view().follows.is_some() {
-                        return Fate::Unknown;
-                    }
-                    if let Some(fate) = self.fate_now(transaction).await {
-                        return fate;
-                    }
-                    tokio::time::sleep(FATE_POLL).await;
-                }
-            };
-            tokio::time::timeout(hold, found).await.unwrap_or(Fate::Unknown)
-        })
+        Box::pin(outcome::find(self, &self.lookups, transaction))
     }
 
     fn fate_here(&self, transaction: Transaction) -> BoxFuture<'_, Option<Fate>> {

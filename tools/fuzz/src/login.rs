@@ -91,7 +91,7 @@ fn run(how: How, chunk: usize, script: Arc<Script>, sent: &[u8]) -> usize {
         let served = async {
             if how.client() == How::NODE {
                 let sessions = Sessions::new(world, 10, Arc::new(|_| Box::pin(async { false })));
-                let _ = sessions.serve(theirs).await;
+                let _ = sessions.serve(theirs, || true).await;
             } else {
                 let address = SocketAddr::from(([127, 0, 0, 1], 5432));
                 Rig::new(world).visit(Box::new(theirs), address).await;

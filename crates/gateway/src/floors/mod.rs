@@ -167,8 +167,7 @@ impl Remote {
         writer: Writer,
     ) -> Result<std::convert::Infallible, String> {
         let silent = |_| "it does not answer".to_owned();
-        let stream =
-            timeout(limits::OPEN_WAIT, world.dial(writer.node)).await.map_err(silent)??;
+        let stream = world.dial(writer.node).await?;
         let text = |error: crate::Error| error.to_string();
         let mut channel = Channel::opening(stream, self.term);
         channel.queue(&stream::WANTS_CATALOG_CHANGES);

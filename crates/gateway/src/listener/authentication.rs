@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_core::gateway::access::{AccessRules, Action, Asking, Origin, TlsFacts, Verdict};
 use quorate_wire::auth::{self, Refusal};
@@ -14,6 +15,7 @@ use quorate_wire::verifier::{ITERATIONS, Verifier};
 use crate::listener::startup::{Hello, Refused};
 use crate::net::buffered_socket::Io;
 use crate::session::wal_client;
+use crate::worker::connect_privilege;
 use crate::worker::shared::Shared;
 use crate::worker::thread::Worker;
 use crate::world::{Bound, Found, Role};
@@ -34,10 +36,10 @@ pub(crate) async fn authenticate(
     (database, physical): (&str, bool),
 ) -> Result<Found, Refused> {
     if hello.of_group {
-        let found = worker.role(user).await.map_err(unknown)?;
+        let found = within(limits::LOOKUP_WAIT, worker.role(user)).await?.map_err(unknown)?;
         return exists(user, &found).map(|()| found);
     }
-    let system_user = system_user(worker, hello).await;
+    let system_user = within(limits::STARTUP_WAIT, system_user(worker, hello)).await?;
     let subject = hello.subject.as_ref();
     let tls = TlsFacts {
         client_cn: subject.and_then(|it| it.common_name.as_deref()),
@@ -53,7 +55,10 @@ pub(crate) async fn authenticate(
     if !worker.rules().uses_groups() {
         judge(&worker.rules(), &asking)?;
     }
-    let found = worker.role(user).await.map_err(unknown)?;
+    if !physical && database != limits::CONSOLE_DATABASE {
+        connect_privilege::prepare(worker, database, user);
+    }
+    let found = within(limits::LOOKUP_WAIT, worker.role(user)).await?.map_err(unknown)?;
     // A node that has just started learns the rules no earlier than where to look up roles.
     if worker.lacks_groups(&found) {
         return Err(unknown("The access rules have just changed.".to_owned()));
@@ -64,13 +69,21 @@ pub(crate) async fn authenticate(
         Verdict::Password | Verdict::Scram => {
             let verifier =
                 verifier(shared, user, found.role.as_ref(), verdict == Verdict::Password);
-            check_password(shared, hello, user, verifier).await?;
+            within(limits::STARTUP_WAIT, check_password(shared, hello, user, verifier)).await??;
         }
-        Verdict::Ldap(directory) => check_directory(worker, hello, user, directory).await?,
+        Verdict::Ldap(directory) => {
+            within(limits::STARTUP_WAIT, check_directory(worker, hello, user, directory)).await??;
+        }
         Verdict::Certificate | Verdict::Peer | Verdict::Trust => {}
         Verdict::Reject(_) => unreachable!("a rejection is an error"),
     }
     exists(user, &found).map(|()| found)
+}
+
+/// Limits one step of a login, so that a slow lookup does not use up the client's time.
+async fn within<T>(wait: Duration, step: impl Future<Output = T>) -> Result<T, Refused> {
+    let late = |_| Report::fatal("08006", "the login took too long").hint("Try again.").into();
+    tokio::time::timeout(wait, step).await.map_err(late)
 }
 
 fn judge(rules: &AccessRules, asking: &Asking<'_>) -> Result<Verdict, Refused> {

@@ -378,17 +378,8 @@ async fn admit(
     }
     negotiate(hello, startup);
     let began = worker.now();
-    let deadline = timeout(
-        limits::STARTUP_WAIT,
-        authentication::authenticate(worker, shared, hello, &user, (&database, physical)),
-    );
-    let found = match deadline.await {
-        Ok(found) => found?,
-        Err(_) => {
-            let report = Report::fatal("08006", "the login took too long").hint("Try again.");
-            return Err(report.into());
-        }
-    };
+    let found =
+        authentication::authenticate(worker, shared, hello, &user, (&database, physical)).await?;
     let place = shared.place(worker).ok_or_else(full)?;
     hello.password = PasswordId::of(&found);
     if database == limits::CONSOLE_DATABASE {

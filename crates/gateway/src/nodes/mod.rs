@@ -1,8 +1,11 @@
 //! The other nodes: what a gateway asks them and does for them.
 
 pub(crate) mod clients;
-pub mod remote;
+pub mod lookups;
+pub mod outcome;
+pub(crate) mod remote;
 pub(crate) mod server_messages;
 pub mod sessions;
+pub(crate) mod spares;
 pub(crate) mod stream_header;
 pub(crate) mod wal_waits;

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::net::local_socket::LocalStream;
 use crate::nodes::clients::{Identity, Login, Signal};
 use crate::nodes::server_messages::{Scan, Then};
-use crate::nodes::stream_header::{self, Opening};
+use crate::nodes::stream_header::{self, Lookup, Opening};
 use crate::nodes::wal_waits;
 use crate::pool::eviction::Eviction;
 use crate::pool::fence::Fence;
@@ -74,8 +74,13 @@ impl Sessions {
         self.cut.send_modify(|cut| *cut = (*cut).max(Some(term)));
     }
 
-    /// Serves one stream: reads what it is for, and does it.
-    pub async fn serve<S: Stream>(&self, mut stream: S) -> Result<Ended, Error> {
+    /// Serves one stream: reads what it is for, and does it. `is_member` reports whether the other
+    /// node still belongs to the cluster.
+    pub async fn serve<S: Stream>(
+        &self,
+        mut stream: S,
+        is_member: impl Fn() -> bool,
+    ) -> Result<Ended, Error> {
         let doing = "waiting for the first frame of a stream from another gateway";
         let read = timeout(limits::STARTUP_WAIT, stream_header::read(&mut stream));
         let answer = match read.await.map_err(|_| Error::TimedOut { doing })?? {
@@ -136,14 +141,7 @@ impl Sessions {
                 let done = (self.gateway)(Asked::Terminate(login)).await;
                 Bytes::copy_from_slice(&[u8::from(done)])
             }
-            Opening::Role { name } => match self.world.role_here(name).await {
-                Ok(role) => stream_header::encode_role(role.as_ref()),
-                Err(_) => return Ok(Ended::Refused),
-            },
-            Opening::Fate(transaction) => {
-                let fate = self.world.fate_here(transaction).await;
-                Bytes::copy_from_slice(&stream_header::encode_fate(fate))
-            }
+            Opening::Lookup(first) => return self.lookups(stream, first, is_member).await,
             Opening::Settled(term) => {
                 let served = wal_waits::serve(stream, &*self.world, term).await;
                 return served
@@ -153,6 +151,33 @@ impl Sessions {
         };
         send(&mut stream, &answer).await.map_err(Error::io("answering another gateway"))?;
         Ok(Ended::Answered)
+    }
+
+    /// Answers lookups until the stream ends. A removed node learns no more passwords.
+    async fn lookups<S: Stream>(
+        &self,
+        mut stream: S,
+        mut lookup: Lookup,
+        is_member: impl Fn() -> bool,
+    ) -> Result<Ended, Error> {
+        while is_member() {
+            let answer = match lookup {
+                Lookup::Role { name } => match self.world.role_here(name).await {
+                    Ok(role) => stream_header::encode_role(role.as_ref()),
+                    Err(_) => break,
+                },
+                Lookup::Fate(transaction) => {
+                    let fate = self.world.fate_here(transaction).await;
+                    Bytes::copy_from_slice(&stream_header::encode_fate(fate))
+                }
+            };
+            send(&mut stream, &answer).await.map_err(Error::io("answering another gateway"))?;
+            match stream_header::read(&mut stream).await {
+                Ok(Opening::Lookup(next)) => lookup = next,
+                _ => return Ok(Ended::Answered),
+            }
+        }
+        Ok(Ended::Refused)
     }
 
     async fn replication<S: Stream>(&self, client: S, packet: Bytes) -> Result<Ended, Error> {

@@ -48,10 +48,8 @@ pub(crate) enum Opening {
     Cancel { key: CancelKey, packet: Bytes },
     /// Cancels the statement of a client of this node's gateway.
     ClientCancel { key: CancelKey },
-    /// Asks for a role as PostgreSQL knows it.
-    Role { name: String },
-    /// Asks for the outcome of a transaction.
-    Fate(Transaction),
+    /// Asks a question, after whose answer more may follow.
+    Lookup(Lookup),
     /// Waits until copies hold what the writer of this term has written.
     Settled(Term),
     /// Closes an idle connection. Older gateways close the stream instead.
@@ -66,6 +64,14 @@ pub(crate) enum Opening {
     Logins,
     /// Terminates the clients with this login.
     Terminate(Login),
+}
+
+/// A question that changes nothing.
+pub(crate) enum Lookup {
+    /// Asks for a role as PostgreSQL knows it.
+    Role { name: String },
+    /// Asks for the outcome of a transaction.
+    Fate(Transaction),
 }
 
 fn frame(kind: u8, body: &[u8]) -> Bytes {
@@ -181,7 +187,9 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Openin
         }
         LOGINS => Ok(Opening::Logins),
         TERMINATE => Login::take(&mut &body[..]).map(Opening::Terminate).ok_or_else(unknown),
-        ROLE => Ok(Opening::Role { name: String::from_utf8_lossy(&body).into_owned() }),
+        ROLE => {
+            Ok(Opening::Lookup(Lookup::Role { name: String::from_utf8_lossy(&body).into_owned() }))
+        }
         FATE => {
             let word = |at: usize| {
                 let bytes = body.get(at..at + 8)?;
@@ -190,7 +198,7 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Openin
             let pid = body.get(16..20).and_then(|b| b.try_into().ok()).map(i32::from_be_bytes);
             match (word(0), word(8), pid) {
                 (Some(xid), Some(term), Some(pid)) => {
-                    Ok(Opening::Fate(Transaction { xid, term: Term(term), pid }))
+                    Ok(Opening::Lookup(Lookup::Fate(Transaction { xid, term: Term(term), pid })))
                 }
                 _ => Err(unknown()),
             }
@@ -328,4 +336,9 @@ pub(crate) async fn read_fate(
         2 => Some(Fate::Aborted),
         _ => Some(Fate::Unknown),
     })
+}
+
+/// Reads an answer that is yes or no.
+pub(crate) async fn read_flag(stream: &mut (impl AsyncRead + Unpin)) -> Result<bool, Error> {
+    Ok(stream.read_u8().await.map_err(Error::io("reading an answer of another gateway"))? == 1)
 }

@@ -167,6 +167,8 @@ pub(crate) struct Account {
     pub(crate) habits: Habits,
     /// Held while functions are read, so that only one connection reads them.
     pub(crate) reading: tokio::sync::Mutex<()>,
+    /// Held by the one new connection that sends the queries for them with its login.
+    pub(crate) reading_ahead: tokio::sync::Mutex<()>,
     /// Limits the connections that receive its clients' signals for other clients.
     pub(crate) stand_ins: Arc<tokio::sync::Semaphore>,
     /// Recent transactions that continued after their first write, minus those that ended with it.
@@ -211,6 +213,7 @@ impl Account {
             recalls: Cell::new(false),
             habits: Habits::default(),
             reading: tokio::sync::Mutex::default(),
+            reading_ahead: tokio::sync::Mutex::default(),
             stand_ins: Arc::new(tokio::sync::Semaphore::new(limits::STAND_INS_MAX)),
             more_follows: Cell::new(0),
             paused: Cell::new(false),

@@ -53,6 +53,10 @@ impl Accounts {
         Rc::clone(&kept.account)
     }
 
+    pub(crate) fn find(&self, database: &str, user: &str) -> Option<Rc<Account>> {
+        self.known.get(&(database.into(), user.into())).map(|kept| Rc::clone(&kept.account))
+    }
+
     pub(crate) fn all(&self) -> Vec<Rc<Account>> {
         self.known.values().map(|kept| Rc::clone(&kept.account)).collect()
     }

@@ -46,6 +46,8 @@ AND (SELECT rolsuper FROM pg_roles WHERE oid = nspowner))";
 ///
 /// The other queries search the internal form of expressions for these OIDs. PostgreSQL would wait
 /// for locks on the tables to print expressions as SQL.
+///
+/// The last column has the regions' schema, so that queries can be sent together with [`CHANGES`].
 pub(crate) const CALLS: &str = "\
 SELECT string_agg(oid::text, '|') FILTER (WHERE pronamespace = 'pg_catalog'::regnamespace AND \
 proname ~ '^(nextval|setval|setseed|set_config|lowrite|\
@@ -59,7 +61,9 @@ pg_import_system_collations|brin_.*|gin_clean_pending_list|ts_stat|\
 string_agg(oid::text, '|') FILTER (\
 WHERE proname ~ '^(set_config|setseed|pg_(try_)?advisory_.*|dblink.*)$'), \
 string_agg(oid::text, '|') FILTER (WHERE proname = 'set_config'), \
-string_agg(oid::text, '|') FILTER (WHERE proname IN ('currval', 'lastval')) FROM pg_proc";
+string_agg(oid::text, '|') FILTER (WHERE proname IN ('currval', 'lastval')), \
+(SELECT oid FROM pg_namespace WHERE nspname = 'quorate' \
+AND (SELECT rolsuper FROM pg_roles WHERE oid = nspowner)) FROM pg_proc";
 
 /// The answer to [`CHANGES`], in the order of its columns after the first three.
 #[derive(Debug, Clone, Copy)]
@@ -205,6 +209,16 @@ impl Bookmark {
             format!("':(func|opfunc)id ({oids}) '")
         };
         Self { patterns: std::array::from_fn(pattern), last_loss, ..Self::default() }
+    }
+
+    /// Takes the regions' schema from the answer to [`CALLS`].
+    pub(crate) fn expect_regions(&mut self, calls: &Answer) {
+        self.regions = number(calls.column(0, PATTERNS.len())).unwrap_or(0);
+    }
+
+    /// The first bookmark of the next scan of all tables, if [`CALLS`] gets the same answer again.
+    pub(crate) fn before_tables(&self) -> Self {
+        Self { newest: 0, ..self.before_code() }
     }
 
     /// A bookmark from which the queries cover all code, but only new tables.

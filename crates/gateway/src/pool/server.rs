@@ -1,8 +1,10 @@
 //! A connection to a PostgreSQL server: how it is opened, its state, and queries of the gateway's
 //! own.
 
+mod ahead;
+
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
@@ -27,6 +29,14 @@ use crate::world::Token;
 /// SQL for the ID of the role that a session was opened for.
 pub(crate) const ROLE_ID: &str =
     "pg_catalog.quote_ident(session_user)::pg_catalog.regrole::pg_catalog.oid";
+
+const AT_LEISURE: &[u8] = b"SET LOCAL statement_timeout = 0; ";
+
+/// The text that [`Server::ask_catalog`] sends for a query.
+pub(crate) fn catalog_query(sql: &[u8]) -> Vec<u8> {
+    let safe = b"SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL jit = off; ";
+    [AT_LEISURE, safe, sql].concat()
+}
 
 /// The server's role in the cluster when the connection was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,6 +122,7 @@ pub(crate) enum Unnamed {
 pub(crate) struct Server {
     pub(crate) end: End,
     pub(crate) exchange: Exchange,
+    pub(super) ahead: VecDeque<ahead::Ahead>,
     pub(crate) node: NodeId,
     pub(crate) part: Part,
     /// Whether it is on this host.
@@ -238,8 +249,13 @@ impl Answer {
 
     /// Whether it was cancelled, or ran into a timeout.
     pub(crate) fn is_cancelled(&self) -> bool {
+        self.has_code("57014")
+    }
+
+    /// Whether it failed with this SQLSTATE.
+    pub(crate) fn has_code(&self, code: &str) -> bool {
         let fields = self.error.as_ref().and_then(|body| Fields::parse(body).ok());
-        fields.is_some_and(|fields| fields.code() == "57014")
+        fields.is_some_and(|fields| fields.code() == code)
     }
 
     /// The error as a sentence.
@@ -249,13 +265,15 @@ impl Answer {
 }
 
 impl Server {
-    /// Logs in. The server asks for no password, because only Quorate reaches its socket.
+    /// Logs in. The server asks for no password, because only Quorate reaches its socket. So
+    /// `send_ahead` may add queries to the startup packet.
     pub(crate) async fn open(
         io: Io,
         (node, part, fence): (NodeId, Part, Option<Fence>),
         startup: &Startup,
         here: bool,
         now: u64,
+        send_ahead: impl FnOnce(&mut Self),
     ) -> Result<Self, Gone> {
         let control = Rc::<ConnectionControl>::default();
         let none = CancelKey { pid: 0, secret: Bytes::new() };
@@ -270,6 +288,7 @@ impl Server {
         let mut server = Self {
             end: End::new(io),
             exchange: Exchange::default(),
+            ahead: VecDeque::new(),
             node,
             part,
             here,
@@ -296,6 +315,7 @@ impl Server {
             place: None,
         };
         server.end.out.extend_from_slice(&startup.encode());
+        send_ahead(&mut server);
         server.end.drain().await?;
         server.greeted().await?;
         server.linked = Rc::new(Linked {
@@ -363,15 +383,14 @@ impl Server {
     /// The same outside of a block, for queries that may take longer than the session's
     /// `statement_timeout`, which is meant for the client's own statements.
     pub(crate) async fn ask_at_leisure(&mut self, sql: &[u8]) -> Result<Answer, Gone> {
-        self.insist(&[b"SET LOCAL statement_timeout = 0; ", sql].concat()).await
+        self.insist(&[AT_LEISURE, sql].concat()).await
     }
 
     /// The same for queries about the catalog. Anybody who can create objects in the database could
     /// otherwise answer with operators of their own, which would run with this connection's rights.
     /// Compiling such a query would take longer than running it.
     pub(crate) async fn ask_catalog(&mut self, sql: &[u8]) -> Result<Answer, Gone> {
-        let safe = b"SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL jit = off; ";
-        self.ask_at_leisure(&[&safe[..], sql].concat()).await
+        self.insist(&catalog_query(sql)).await
     }
 
     /// Repeats a query that the session's own `statement_timeout` ended. That timeout may be
@@ -388,6 +407,11 @@ impl Server {
     }
 
     async fn asked(&mut self, sql: &[u8]) -> Result<Answer, Gone> {
+        if self.is_ahead()
+            && let Some(answer) = Box::pin(self.answer_ahead(sql)).await?
+        {
+            return Ok(answer);
+        }
         put(&mut self.end.out, b'Q', |out| {
             out.extend_from_slice(sql);
             out.extend_from_slice(b"\0");
@@ -503,6 +527,7 @@ impl Server {
             && self.control.cancels.get() == 0
             && !self.control.cancel_lost.get()
             && !self.lasting
+            && !self.is_ahead()
     }
 
     /// Whether this is the server's unnamed statement.
@@ -591,7 +616,8 @@ mod tests {
         let connected = async {
             let startup = Startup::new(&[("user", "app")]);
             let part = (NodeId::default(), Part::Writer(Term(1)), None);
-            then(Server::open(Io::Far(Box::new(ours)), part, &startup, false, 0).await?).await
+            then(Server::open(Io::Far(Box::new(ours)), part, &startup, false, 0, |_| {}).await?)
+                .await
         };
         let wait = std::time::Duration::from_secs(10);
         let done = tokio::time::timeout(wait, async {

@@ -144,12 +144,10 @@ async fn search(
     let sql = format!(
         "SELECT FROM pg_stat_activity WHERE pid = {pid} AND pid <> pg_backend_pid() {busy}"
     );
-    let asked = async {
-        let mut server = connect::open(worker, &client.account, at, part).await.ok()?;
-        let answer = server.ask_catalog(sql.as_bytes()).await.ok()?;
-        answer.failed().is_none().then_some((server, !answer.rows.is_empty()))
-    };
-    timeout(limits::PROCESS_SEARCH_WAIT, asked).await.ok()?
+    let mut server = connect::open(worker, &client.account, at, part).await.ok()?;
+    let asked = timeout(limits::PROCESS_SEARCH_WAIT, server.ask_catalog(sql.as_bytes()));
+    let answer = asked.await.ok()?.ok()?;
+    answer.failed().is_none().then_some((server, !answer.rows.is_empty()))
 }
 
 /// The process ID, if the client's next statement only cancels or terminates one process.

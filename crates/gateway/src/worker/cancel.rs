@@ -27,11 +27,8 @@ pub(crate) async fn request(worker: &Rc<Worker>, shared: &Arc<Shared>, key: Canc
     }
     // No client of this gateway has the key. The key does not show which gateway issued it: ask
     // all.
-    let asked = async {
-        let Ok(_turn) = worker.cancels.acquire().await else { return false };
-        remote::cancel(&worker.world, &key).await
-    };
-    if !timeout(limits::CANCEL_WAIT, asked).await.unwrap_or(false) {
+    let turn = timeout(limits::CANCEL_WAIT, worker.cancels.acquire()).await;
+    if turn.is_err() || !remote::cancel(&worker.world, &key).await {
         tracing::info!("ignored a cancel request: no gateway knows its key");
     }
 }
@@ -74,7 +71,7 @@ pub(crate) fn sent(worker: &Rc<Worker>, linked: &Rc<Linked>) -> impl Future<Outp
     linked.control.cancels.set(linked.control.cancels.get() + 1);
     let (worker, linked) = (Rc::clone(worker), Rc::clone(linked));
     async move {
-        let done = timeout(limits::CANCEL_WAIT, forward(&worker, &linked)).await.unwrap_or(false);
+        let done = forward(&worker, &linked).await;
         if !done {
             tracing::debug!("closing a server connection: a cancel request may still reach it");
             linked.control.cancel_lost.set(true);
@@ -89,17 +86,18 @@ pub(crate) fn sent(worker: &Rc<Worker>, linked: &Rc<Linked>) -> impl Future<Outp
 async fn forward(worker: &Rc<Worker>, linked: &Linked) -> bool {
     let packet = FirstPacket::Cancel(linked.key.clone()).encode();
     if linked.here {
-        if let Some(local) = worker.world.local() {
-            sessions::cancel(&*worker.world, &local, linked.key.pid, &packet).await;
-        }
-        return true;
+        let Some(local) = worker.world.local() else { return true };
+        let sent = sessions::cancel(&*worker.world, &local, linked.key.pid, &packet);
+        return timeout(limits::CANCEL_WAIT, sent).await.is_ok();
     }
     let Ok(mut stream) = worker.world.dial(linked.node).await else { return true };
     if remote::ask(&mut stream, &stream_header::cancel(&linked.key)).await.is_err() {
         return false;
     }
     // The other node closes the stream after it has sent the signal.
-    tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut Vec::new()).await.is_ok()
+    let mut rest = Vec::new();
+    let closed = tokio::io::AsyncReadExt::read_to_end(&mut stream, &mut rest);
+    matches!(timeout(limits::CANCEL_WAIT, closed).await, Ok(Ok(_)))
 }
 
 /// Compares two secrets in constant time.

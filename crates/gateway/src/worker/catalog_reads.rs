@@ -3,6 +3,10 @@
 //! Reading the catalog delays the client's next statement by milliseconds. So DDL causes a read
 //! only if it may define code, and a series of such statements shares one read. The gateway also
 //! reads the catalog when the cache has expired.
+//!
+//! A server on another node gets the queries of a read together, as far as they can be foreseen.
+
+use quorate_core::Term;
 
 use crate::pool::account::Account;
 use crate::pool::catalog_queries::{
@@ -10,8 +14,58 @@ use crate::pool::catalog_queries::{
     RELATIONS, SEQUENCES,
 };
 use crate::pool::function_catalog::Catalog;
-use crate::pool::server::{Answer, Gone, Part, Server};
+use crate::pool::server::{Answer, Gone, Part, Server, catalog_query};
 use crate::worker::thread::Worker;
+
+/// The queries of a read, in their order.
+const UPDATE: [&str; 6] =
+    [CHANGES, FUNCTIONS, HIDDEN_VOLATILE, HIDDEN_BUILT_IN, SEQUENCES, RELATIONS];
+
+/// How much a read covers.
+#[derive(Clone, Copy)]
+enum Scope {
+    Tables,
+    Code,
+    Changes,
+}
+
+impl Scope {
+    fn of(worker: &Worker, account: &Account, (shown, age_ms): (u64, u64)) -> Self {
+        if account.lacks_tables(shown) || account.bookmark().last_loss != last_loss(worker) {
+            Self::Tables
+        } else if age_ms > 0 && shown >= account.functions_read.get() + age_ms {
+            // Only a read of all code finds dropped objects, so an expired cache needs one.
+            Self::Code
+        } else {
+            Self::Changes
+        }
+    }
+}
+
+fn last_loss(worker: &Worker) -> Option<Term> {
+    let view = worker.view();
+    view.last_loss.max(view.wal_began.map(|began| began.term))
+}
+
+/// Sends the queries that [`learn_functions`] is going to ask. Returns whether these are likely all.
+pub(crate) fn send_ahead(
+    worker: &Worker,
+    account: &Account,
+    server: &mut Server,
+    when: (u64, u64),
+) -> bool {
+    let last = account.bookmark();
+    let (bookmark, queries, are_all) = match Scope::of(worker, account, when) {
+        Scope::Tables if account.functions().known => {
+            (last.before_tables(), [&[CALLS][..], &UPDATE, &[COLUMNS]].concat(), true)
+        }
+        Scope::Tables => (last, vec![CALLS], false),
+        Scope::Code => (last.before_code(), UPDATE.to_vec(), true),
+        Scope::Changes => (last, vec![CHANGES], false),
+    };
+    Reader { server, bookmark, failed: None }.send_ahead(queries);
+    are_all
+}
 
 /// Reads the functions of the database, if this server shows a state that is newer than the known
 /// one by at least `age_ms`. A replica shows an old state.
@@ -36,25 +90,26 @@ pub(crate) async fn learn_functions(
     {
         return Ok(());
     }
-    // Only a read of all code finds dropped objects, so an expired cache needs one.
-    let is_old = age_ms > 0 && shown >= account.functions_read.get() + age_ms;
+    let scope = Scope::of(worker, account, (shown, age_ms));
+    if !server.is_ahead() {
+        send_ahead(worker, account, server, (shown, age_ms));
+    }
     account.functions_read.set(shown);
     let asked = account.next_functions_query();
     let (known, bookmark) = (account.functions(), account.bookmark());
     let mut reader = Reader { server, bookmark, failed: None };
-    let last_loss = worker.view().last_loss.max(worker.view().wal_began.map(|began| began.term));
-    let catalog = if account.lacks_tables(shown) || reader.bookmark.last_loss != last_loss {
-        account.tables_read.set(Some(shown));
-        reader.bookmark = Bookmark::first(&reader.ask(CALLS).await?, last_loss);
-        let mut catalog = reader.update(Catalog::default()).await?;
-        catalog.end_scan(&reader.ask(COLUMNS).await?);
-        catalog
-    } else if is_old {
-        reader.bookmark = reader.bookmark.before_code();
-        reader.update(known.without_code()).await?
-    } else {
-        reader.update(Catalog::clone(&known)).await?
+    let catalog = match scope {
+        Scope::Tables => {
+            account.tables_read.set(Some(shown));
+            reader.scan(last_loss(worker)).await?
+        }
+        Scope::Code => {
+            reader.bookmark = reader.bookmark.before_code();
+            reader.update(known.without_code()).await?
+        }
+        Scope::Changes => reader.update(Catalog::clone(&known)).await?,
     };
+    reader.server.catch_up().await?;
     match reader.failed {
         None => {
             if catalog.recalls {
@@ -80,6 +135,19 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
+    /// Reads all tables and all code.
+    async fn scan(&mut self, last_loss: Option<Term>) -> Result<Catalog, Gone> {
+        let calls = self.ask(CALLS).await?;
+        self.bookmark = Bookmark::first(&calls, last_loss);
+        self.bookmark.expect_regions(&calls);
+        if !self.server.is_ahead() {
+            self.send_ahead(UPDATE.into_iter().chain([COLUMNS]));
+        }
+        let mut catalog = self.update(Catalog::default()).await?;
+        catalog.end_scan(&self.ask(COLUMNS).await?);
+        Ok(catalog)
+    }
+
     /// Adds what has changed since the bookmark to a catalog, and moves the bookmark.
     async fn update(&mut self, mut catalog: Catalog) -> Result<Catalog, Gone> {
         let changes = self.ask(CHANGES).await?;
@@ -105,6 +173,15 @@ impl Reader<'_> {
         }
         self.bookmark.advance(&changes, &relations);
         Ok(catalog)
+    }
+
+    fn send_ahead(&mut self, queries: impl IntoIterator<Item = &'static str>) {
+        if self.server.here {
+            return;
+        }
+        for query in queries {
+            self.server.send_ahead(catalog_query(self.bookmark.fill(query).as_bytes()));
+        }
     }
 
     async fn is_true(&mut self, query: &str) -> Result<bool, Gone> {

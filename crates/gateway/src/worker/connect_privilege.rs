@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use crate::error::fatal;
 use crate::limits;
 use crate::pool::account::Account;
+use crate::pool::connections::Pool;
 use crate::pool::server::Answer;
 use crate::protocol::settings::Settings;
 use crate::worker::server_connection;
@@ -52,12 +53,32 @@ WHERE setdatabase IN (0, d.oid) AND setrole IN (0, r.oid)), session_user, \
 FROM pg_catalog.pg_database d, pg_catalog.pg_roles r \
 WHERE d.datname = pg_catalog.current_database() AND r.rolname = session_user";
 
+/// Begins the work of [`look`] while another node looks up the client's role, so that both share
+/// their round trips. The client is not authenticated yet, so it gets no new account, and only an
+/// idle server connection is worth a query.
+pub(crate) fn prepare(worker: &Rc<Worker>, database: &str, user: &str) {
+    let Some(writer) = worker.view().writer.filter(|writer| !writer.here) else { return };
+    let is_idle = |pool: &Rc<Pool>| pool.node == writer.node && pool.idle_since().is_some();
+    match worker.known_account(database, user) {
+        Some(account) if !account.stopped.get() && account.pools().iter().any(is_idle) => {
+            refresh(worker, &account, limits::ROLE_AGE_MS);
+        }
+        _ => worker.spares.prepare(&worker.world, writer.node, 1),
+    }
+}
+
 /// Checks whether a client may log in, as PostgreSQL checks it for new connections.
 pub(crate) async fn look(worker: &Rc<Worker>, account: &Rc<Account>) -> Result<(), Report> {
     if refresh(worker, account, limits::ROLE_AGE_MS) {
         // All logins meanwhile wait for the same answer. If all connections are busy, it comes too
         // late for them and counts for later ones.
-        let _ = timeout(limits::RIGHTS_WAIT, account.rights.answered.notified()).await;
+        let mut answered = std::pin::pin!(account.rights.answered.notified());
+        if timeout(limits::RIGHTS_WAIT, &mut answered).await.is_err()
+            && worker.view().writer.is_some_and(|writer| !writer.here)
+        {
+            // A thread's first connection has measured the distance by now.
+            let _ = timeout(worker.spares.dial_time(), answered).await;
+        }
     }
     account.rights.refusal.borrow().clone().map_or(Ok(()), Err)
 }

@@ -15,6 +15,7 @@ use crate::pool::account::Account;
 use crate::pool::connections::Pool;
 use crate::pool::eviction::{Eviction, Limit};
 use crate::pool::server::{Gone, Part, Server};
+use crate::protocol::settings::Settings;
 use crate::worker::connect;
 use crate::worker::thread::Worker;
 
@@ -26,9 +27,22 @@ pub(crate) async fn open(
     here: bool,
     part: Part,
 ) -> Result<Box<Server>, Gone> {
+    open_with(worker, account, pool, here, part, &Rc::default()).await
+}
+
+/// The same for a client with these settings: see [`connect::open_with`].
+pub(crate) async fn open_with(
+    worker: &Rc<Worker>,
+    account: &Rc<Account>,
+    pool: &Pool,
+    here: bool,
+    part: Part,
+    settings: &Rc<Settings>,
+) -> Result<Box<Server>, Gone> {
+    let at = (pool.node, here);
     let mut tries = 0;
     loop {
-        let gone = match connect::open(worker, account, (pool.node, here), part).await {
+        let gone = match connect::open_with(worker, account, at, part, settings).await {
             Ok(server) => return Ok(server),
             Err(gone) => gone,
         };
@@ -64,13 +78,20 @@ pub(super) async fn make_room(worker: &Rc<Worker>, eviction: Eviction) -> bool {
     if here(worker, &eviction) {
         return true;
     }
-    let elsewhere = async {
-        let Some(shared) = worker.shared.upgrade() else { return false };
-        // One closed connection is enough for all who wait.
-        let Ok(_turn) = worker.evictions.acquire().await else { return false };
-        shared.evict(&eviction).await || remote::evict(&worker.world, &eviction).await
-    };
-    timeout(limits::EVICTION_WAIT, elsewhere).await.unwrap_or(false)
+    let Some(shared) = worker.shared.upgrade() else { return false };
+    // One closed connection is enough for all who wait.
+    let turn = timeout(limits::EVICTION_WAIT, worker.evictions.acquire()).await;
+    let Ok(Ok(turn)) = turn else { return false };
+    let mut elsewhere = std::pin::pin!(async {
+        timeout(limits::EVICTION_WAIT, shared.evict(&eviction)).await == Ok(true)
+            || remote::evict(&worker.world, &eviction).await
+    });
+    if let Ok(done) = timeout(limits::EVICTION_WAIT, &mut elsewhere).await {
+        return done;
+    }
+    // A far node's late answer counts, but a dead one must not delay other pools.
+    drop(turn);
+    elsewhere.await
 }
 
 /// Closes this thread's longest idle connection that counts against the limit. False if there is

@@ -42,8 +42,7 @@ pub(crate) async fn find(worker: &Worker) -> Search {
             if is_silent {
                 return (node, None);
             }
-            let answer = timeout(limits::PROCESS_SEARCH_WAIT, remote::logins(&*world, node));
-            (node, answer.await.ok().and_then(Result::ok))
+            (node, remote::logins(&*world, node).await.ok())
         });
     }
     let mut search = Search::default();
@@ -64,7 +63,8 @@ pub(crate) async fn find(worker: &Worker) -> Search {
     }
     let compared = async {
         for login in all {
-            let found = worker.role_again(&login.user).await.ok()?;
+            let wait = limits::PROCESS_SEARCH_WAIT + worker.spares.dial_time();
+            let found = timeout(wait, worker.role_again(&login.user)).await.ok()?.ok()?;
             // The clients of a dropped role get no server connection any more.
             if found.role.is_some() && PasswordId::of(&found) != login.password {
                 search.logins.push(login);
@@ -72,7 +72,7 @@ pub(crate) async fn find(worker: &Worker) -> Search {
         }
         Some(())
     };
-    if timeout(limits::PROCESS_SEARCH_WAIT, compared).await != Ok(Some(())) {
+    if compared.await.is_none() {
         search.gaps.push("The gateway could not look up all roles in time.".to_owned());
     }
     search
@@ -110,10 +110,7 @@ pub(crate) async fn terminate(
     for &node in gateways {
         let world = Arc::clone(&worker.world);
         let login = login.clone();
-        asked.spawn(async move {
-            let answer = timeout(limits::SIGNAL_WAIT, remote::terminate(&*world, node, &login));
-            matches!(answer.await, Ok(Ok(true)))
-        });
+        asked.spawn(async move { remote::terminate(&*world, node, &login).await.unwrap_or(false) });
     }
     let Some(shared) = worker.shared.upgrade() else { return false };
     let here = shared.terminate(Selection::Login(login, Some(caller))).await;

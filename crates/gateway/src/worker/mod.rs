@@ -18,6 +18,7 @@ pub(crate) mod handle;
 pub(crate) mod readings;
 pub(crate) mod replay;
 pub(crate) mod server_connection;
+mod setup;
 pub(crate) mod shared;
 pub(crate) mod signal;
 pub(crate) mod thread;

@@ -151,7 +151,8 @@ async fn connection(
             }
             Had::Server(server) => return Ok(server),
             Had::Place(place) => {
-                match Box::pin(evict::open(worker, account, &pool, at.here, part)).await {
+                let opening = evict::open_with(worker, account, &pool, at.here, part, settings);
+                match Box::pin(opening).await {
                     Ok(mut server) => {
                         place.fill(&mut server);
                         return Ok(server);

@@ -42,10 +42,7 @@ pub(crate) async fn find(worker: &Worker, id: u32) -> Search {
     let (view, mut asked) = (worker.view(), JoinSet::new());
     for node in worker.world.nodes().into_iter().filter(|node| !view.silent.contains(node)) {
         let world = Arc::clone(&worker.world);
-        asked.spawn(async move {
-            let answer = timeout(limits::PROCESS_SEARCH_WAIT, remote::client(&*world, node, id));
-            (node, answer.await.ok().and_then(Result::ok))
-        });
+        asked.spawn(async move { (node, remote::client(&*world, node, id).await.ok()) });
     }
     let (mut found, mut unanswered) = (Vec::new(), None);
     if let Some(shared) = worker.shared.upgrade() {
@@ -67,13 +64,11 @@ pub(crate) async fn find(worker: &Worker, id: u32) -> Search {
 
 /// Passes a signal to a client's gateway. Returns whether it surely has had its effect.
 pub(crate) async fn send(worker: &Worker, target: &Target, signal: Signal) -> bool {
-    let sent = async {
-        match target.gateway {
-            Some(node) => remote::signal(&*worker.world, node, target.id, signal).await.ok(),
-            None => Some(worker.shared.upgrade()?.signal(target.id, signal).await),
-        }
-    };
-    timeout(limits::SIGNAL_WAIT, sent).await == Ok(Some(true))
+    if let Some(node) = target.gateway {
+        return remote::signal(&*worker.world, node, target.id, signal).await.unwrap_or(false);
+    }
+    let Some(shared) = worker.shared.upgrade() else { return false };
+    timeout(limits::SIGNAL_WAIT, shared.signal(target.id, signal)).await == Ok(true)
 }
 
 /// Describes a client of this thread.

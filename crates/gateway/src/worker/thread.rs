@@ -20,7 +20,9 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::floors::Floors;
 use crate::limits;
+use crate::nodes::spares::Spares;
 use crate::nodes::wal_waits::WalWaits;
+use crate::patience::Patience;
 use crate::pool::account::Account;
 use crate::pool::accounts::Accounts;
 use crate::pool::server::{ConnectionControl, Part, Server};
@@ -63,6 +65,9 @@ pub(crate) struct Worker {
     /// Places for connections being opened to each server. So a new writer is not flooded, and a
     /// silent server does not delay connections to others.
     dials: RefCell<HashMap<NodeId, Rc<Semaphore>>>,
+    pub(crate) spares: Spares,
+    /// The deadline for logins to the writer.
+    pub(crate) patience: Patience,
     /// Places for cancel requests that other gateways are asked about.
     pub(crate) cancels: Semaphore,
     /// Lets one pool at a time ask other threads and nodes for the place of an idle connection.
@@ -73,6 +78,8 @@ pub(crate) struct Worker {
     pub(crate) shared: Weak<Shared>,
     /// How many transactions wait for a writer, on all threads of the gateway.
     held: Arc<AtomicUsize>,
+    /// Those of this thread.
+    held_here: Cell<usize>,
     news: Notify,
     /// Since when no writer is known, by the coarse clock.
     no_writer: Cell<Option<u64>>,
@@ -113,11 +120,14 @@ impl Worker {
             // of the whole cluster need different names.
             next_client: Cell::new(micros() as u32),
             dials: RefCell::default(),
+            spares: Spares::default(),
+            patience: Patience::default(),
             cancels: Semaphore::new(limits::CANCELS_MAX),
             evictions: Semaphore::new(1),
             vacating: Semaphore::new(limits::VACATING_MAX),
             shared: Arc::downgrade(shared),
             held,
+            held_here: Cell::new(0),
             news: Notify::new(),
             no_writer: Cell::new(None),
             servers: RefCell::default(),
@@ -211,6 +221,11 @@ impl Worker {
         self.accounts.borrow_mut().get(database, user, &self.view.borrow().wanted)
     }
 
+    /// The same, if it exists already.
+    pub(crate) fn known_account(&self, database: &str, user: &str) -> Option<Rc<Account>> {
+        self.accounts.borrow().find(database, user)
+    }
+
     /// Pauses or resumes the transactions of a database, or of all.
     pub(crate) fn hold_back(&self, database: Option<&str>, paused: bool) {
         self.accounts.borrow_mut().pause(database, paused);
@@ -246,10 +261,15 @@ impl Worker {
         }
     }
 
-    /// A place among the transactions that wait for a writer.
+    /// A place among the transactions that wait for a writer. Dials the next writer for each.
     pub(crate) fn hold(&self, max: usize) -> Option<Held<'_>> {
         let more = |held| (held < max).then_some(held + 1);
-        self.held.fetch_update(Relaxed, Relaxed, more).ok().map(|_| Held(self))
+        self.held.fetch_update(Relaxed, Relaxed, more).ok()?;
+        self.held_here.set(self.held_here.get() + 1);
+        if let Some(node) = self.view().next_writer {
+            self.spares.prepare(&self.world, node, self.held_here.get());
+        }
+        Some(Held(self))
     }
 
     /// Whether pinned clients may begin no transaction, because no writer is known. A writer that
@@ -476,6 +496,7 @@ impl Worker {
             let now = self.now();
             let held = self.holds_pinned();
             self.coarse.set(now);
+            self.spares.expire();
             if self.is_draining() {
                 drain::nudge(&self);
             }
@@ -526,6 +547,7 @@ pub(crate) struct Held<'a>(&'a Worker);
 impl Drop for Held<'_> {
     fn drop(&mut self) {
         self.0.held.fetch_sub(1, Relaxed);
+        self.0.held_here.set(self.0.held_here.get() - 1);
     }
 }
 

@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use quorate_core::NodeId;
 use quorate_wire::sql::{Name, Piece, Script, statements};
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::limits;
@@ -26,10 +27,16 @@ pub(crate) fn before(worker: &Rc<Worker>, node: NodeId, script: &Script, sql: &[
         let Ok(_turn) = worker.vacating.try_acquire() else { return };
         let rounds = async {
             // Further rounds find connections that were busy, or that `min_idle` has opened again.
+            // They overlap, because one may wait for a far or dead node.
+            let mut rounds = JoinSet::new();
             for pause in limits::VACATE_PAUSES {
                 sleep(pause).await;
-                while make_room(&worker, eviction.clone()).await {}
+                let (worker, eviction) = (Rc::clone(&worker), eviction.clone());
+                rounds.spawn_local(
+                    async move { while make_room(&worker, eviction.clone()).await {} },
+                );
             }
+            rounds.join_all().await;
         };
         let _ = timeout(limits::VACATE_WAIT, rounds).await;
     });

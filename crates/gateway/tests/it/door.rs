@@ -10,6 +10,8 @@ use anyhow::Result;
 use quorate_core::gateway::Gateway as Wanted;
 use quorate_core::gateway::access::{AccessRule, Action, TlsNeed};
 use quorate_core::{Lsn, Moment, NodeId, Term};
+use quorate_gateway::nodes::lookups::Lookups;
+use quorate_gateway::nodes::outcome;
 use quorate_gateway::{
     Ask, BoxFuture, BoxStream, CommitWatch, Distance, Fate, Found, Gate, Gateway, Local, Made,
     Metrics, Port, Replica, Role, Sessions, Shortage, Tls, TlsSource, Token, Transaction, Verdict,
@@ -19,6 +21,7 @@ use quorate_replication::{Ceiling, Commits};
 use tokio::sync::{Semaphore, watch};
 use tokio_postgres::{Client, NoTls};
 
+use crate::line::Line;
 use crate::raw::{Raw, Say};
 use crate::server::{Server, eventually, value};
 
@@ -27,6 +30,9 @@ pub(crate) const FOREVER: Moment = Moment(u64::MAX);
 
 /// All tests share one clock, which stands still: a lease ends before this time or after it.
 pub(crate) const NOW: Moment = Moment(1_000);
+
+/// The link's deadline for a dial.
+const DIAL_WAIT: Duration = Duration::from_secs(5);
 
 /// Where the writer is, as the gateway sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,6 +98,7 @@ pub(crate) struct Cluster {
     /// The standby's ceiling and the writer's commits, for tests of fresh reads.
     pub(crate) ceiling: Arc<Ceiling>,
     pub(crate) commits: Mutex<Option<Arc<Commits>>>,
+    pub(crate) line: Arc<Line>,
     admin: Client,
 }
 
@@ -100,6 +107,7 @@ struct Town {
     cluster: Arc<Cluster>,
     local: Option<Local>,
     others: Vec<(NodeId, Arc<Sessions>)>,
+    lookups: Lookups,
     runtime: tokio::runtime::Handle,
 }
 
@@ -126,12 +134,13 @@ impl World for Town {
         Box::pin(async move {
             if node == self::node(SILENT) {
                 let _dialling = Dialling::new(&self.cluster);
-                return std::future::pending().await;
+                tokio::time::sleep(DIAL_WAIT).await;
+                return Err(format!("{node} does not answer"));
             }
             let sessions = found.ok_or_else(|| format!("no way to {node}"))?;
-            let (ours, theirs) = tokio::io::duplex(64 * 1024);
-            self.runtime.spawn(async move { sessions.serve(theirs).await });
-            Ok(Box::new(ours) as BoxStream)
+            let (ours, theirs, is_member) = self.cluster.line.dial().await;
+            self.runtime.spawn(async move { sessions.serve(theirs, is_member).await });
+            Ok(ours)
         })
     }
 
@@ -141,6 +150,10 @@ impl World for Town {
             thaw.recv().unwrap_err();
         }
         Box::pin(async move {
+            if let Some(writer) = self.view().writer.filter(|_| self.cluster.line.is_long()) {
+                let role = self.lookups.role(self, writer.node, &name).await;
+                return Ok(Found { role: role.map_err(|e| e.to_string())?, sure: true });
+            }
             let says = {
                 let mut copied = self.cluster.copied.lock().unwrap();
                 if self.view().writer.is_none() { copied.clone() } else { copied.take() }
@@ -218,6 +231,9 @@ impl World for Town {
     fn fate(&self, transaction: Transaction) -> BoxFuture<'_, Fate> {
         let mut fate = self.cluster.fate.subscribe();
         self.cluster.fates.lock().unwrap().push(transaction);
+        if self.cluster.line.is_long() {
+            return Box::pin(outcome::find(self, &self.lookups, transaction));
+        }
         Box::pin(async move { fate.wait_for(Option::is_some).await.unwrap().unwrap() })
     }
 
@@ -401,12 +417,14 @@ impl Door {
             cancels: watch::Sender::new(true),
             ceiling: Arc::default(),
             commits: Mutex::default(),
+            line: Arc::default(),
             admin,
         });
         let town = |local, others| Town {
             cluster: Arc::clone(&cluster),
             local,
             others,
+            lookups: Lookups::default(),
             runtime: tokio::runtime::Handle::current(),
         };
         let sessions = |town| Arc::new(Sessions::new(Arc::new(town), 1_000, nobody()));
@@ -471,6 +489,7 @@ impl Door {
             cluster: Arc::clone(&self.cluster),
             local,
             others,
+            lookups: Lookups::default(),
             runtime: tokio::runtime::Handle::current(),
         };
         let known = |local: Option<Local>| {

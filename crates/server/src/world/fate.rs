@@ -1,9 +1,7 @@
 //! Looks up the outcome of a transaction whose COMMIT had no answer.
 
 use quorate_agent::visible_commits::replicate_wal;
-use quorate_gateway::nodes::remote;
 use quorate_gateway::{Fate, Transaction};
-use quorate_link::Kind;
 
 use super::Cluster;
 
@@ -41,14 +39,5 @@ impl Cluster {
             Some("in progress") => None,
             _ => Some(Fate::Unknown),
         }
-    }
-
-    pub(super) async fn fate_now(&self, transaction: Transaction) -> Option<Fate> {
-        let writer = self.view().writer.filter(|w| w.term >= transaction.term)?;
-        if writer.here {
-            return self.fate_on_writer(transaction).await;
-        }
-        let stream = self.node.parts.links.dial(writer.node, Kind::Sql).await.ok()?;
-        remote::fate(stream, transaction).await.ok().flatten()
     }
 }

@@ -25,6 +25,7 @@ fn server(place: Place) -> Box<Server> {
     Box::new(Server {
         warnings: Default::default(),
         end: End::new(Io::Far(Box::new(io))),
+        ahead: Default::default(),
         exchange: Exchange::default(),
         node,
         part: PART,

@@ -1,0 +1,109 @@
+//! Questions to another node, over streams that stay open: a dial costs three round trips, and the
+//! question itself one.
+//!
+//! A lookup changes nothing, so it is repeated on a new stream if a kept one has ended. Nodes before
+//! 0.6.0 end each stream after its first answer.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use quorate_core::NodeId;
+
+use crate::Error;
+use crate::nodes::{remote, stream_header};
+use crate::patience::Patience;
+use crate::stream::{BoxFuture, BoxStream};
+use crate::world::{Fate, Role, Transaction, World};
+
+/// Idle streams that stay open. Each costs TCP's keepalive packets, and few lookups overlap.
+const KEPT_MAX: usize = 4;
+
+/// Reads one answer, and nothing behind it.
+type Read<T> = fn(&mut BoxStream) -> BoxFuture<'_, Result<T, Error>>;
+
+/// The asking end.
+#[derive(Default)]
+pub struct Lookups {
+    /// Streams to the node that was asked last. None owes an answer: a lookup that is given up
+    /// closes its stream, so that no other one gets its late answer.
+    kept: Mutex<Vec<(NodeId, BoxStream)>>,
+    patience: Patience,
+}
+
+impl Lookups {
+    /// Asks another node's PostgreSQL for a role; `None` when there is no such role.
+    ///
+    /// # Errors
+    /// When that node does not answer.
+    pub async fn role(
+        &self,
+        world: &dyn World,
+        node: NodeId,
+        name: &str,
+    ) -> Result<Option<Role>, Error> {
+        let read: Read<_> = |stream| Box::pin(stream_header::read_role(stream));
+        self.ask(world, node, &stream_header::role(name), read).await
+    }
+
+    /// Asks another node's PostgreSQL for the outcome of a transaction; `None` while it runs, or
+    /// when that node is not the writer any more.
+    pub(super) async fn fate(
+        &self,
+        world: &dyn World,
+        node: NodeId,
+        transaction: Transaction,
+    ) -> Result<Option<Fate>, Error> {
+        let read: Read<_> = |stream| Box::pin(stream_header::read_fate(stream));
+        self.ask(world, node, &stream_header::fate(transaction), read).await
+    }
+
+    async fn ask<T>(
+        &self,
+        world: &dyn World,
+        node: NodeId,
+        frame: &[u8],
+        read: Read<T>,
+    ) -> Result<T, Error> {
+        if let Some(stream) = self.take(node) {
+            let error = match self.ask_on(stream, node, frame, read).await {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error,
+            };
+            // The other streams most likely share its fault.
+            self.kept().clear();
+            if matches!(error, Error::TimedOut { .. }) {
+                return Err(error);
+            }
+        }
+        self.ask_on(remote::dial(world, node).await?, node, frame, read).await
+    }
+
+    async fn ask_on<T>(
+        &self,
+        mut stream: BoxStream,
+        node: NodeId,
+        frame: &[u8],
+        read: Read<T>,
+    ) -> Result<T, Error> {
+        let asked = async {
+            remote::ask(&mut stream, frame).await?;
+            read(&mut stream).await
+        };
+        let late = |_| Error::TimedOut { doing: remote::WAITING };
+        let answer = self.patience.within(asked).await.map_err(late)??;
+        let mut kept = self.kept();
+        if kept.len() < KEPT_MAX {
+            kept.push((node, stream));
+        }
+        Ok(answer)
+    }
+
+    fn take(&self, node: NodeId) -> Option<BoxStream> {
+        let mut kept = self.kept();
+        kept.retain(|(to, _)| *to == node);
+        kept.pop().map(|(_, stream)| stream)
+    }
+
+    fn kept(&self) -> MutexGuard<'_, Vec<(NodeId, BoxStream)>> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -102,6 +102,7 @@ impl Gateway {
                 match asked {
                     Asked::Cancel(key) => shared.cancel(key).await,
                     Asked::Evict(eviction) => shared.evict(&eviction).await,
+                    Asked::TakesClients => shared.takes_clients(),
                     Asked::Identify(id, found) => {
                         shared.identify(id).await.is_some_and(|it| found.try_send(it).is_ok())
                     }

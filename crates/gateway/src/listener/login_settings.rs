@@ -1,6 +1,7 @@
 //! Which roles may log in through the gateway at all, and the settings that clients ask for at
 //! login.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
@@ -18,6 +19,12 @@ use crate::relay::directives;
 use crate::routing::read_only;
 use crate::worker::thread::Worker;
 use crate::worker::{application_name, connect_privilege, server_connection};
+
+/// The parameter with which a client chooses a gateway. It is no setting of its session.
+pub(super) const GATEWAY: &[u8] = b"quorate.gateway";
+
+/// Values by name.
+type Parameters = BTreeMap<Box<[u8]>, Box<[u8]>>;
 
 /// Checks a client's login settings on a server, which also reports the parameters that the client
 /// must know. The result is remembered. `host` is appended to its `application_name`.
@@ -102,7 +109,14 @@ fn wrong(body: &[u8]) -> Report {
 
 /// The settings in a startup packet, in the order of their names; the last value of each counts.
 pub(crate) fn parameters(startup: &Startup) -> Result<Vec<Parameter>, Report> {
-    let mut parameters = std::collections::BTreeMap::new();
+    let mut parameters = all_parameters(startup)?;
+    parameters.remove(GATEWAY);
+    Ok(parameters.into_iter().collect())
+}
+
+/// The same with [`GATEWAY`].
+pub(super) fn all_parameters(startup: &Startup) -> Result<Parameters, Report> {
+    let mut parameters = Parameters::new();
     if let Some(options) = startup.get("options") {
         for (name, value) in options_in(options)? {
             parameters.insert(name, value);
@@ -114,7 +128,7 @@ pub(crate) fn parameters(startup: &Startup) -> Result<Vec<Parameter>, Report> {
             parameters.insert(name.to_ascii_lowercase().into(), Box::from(&value[..]));
         }
     }
-    Ok(parameters.into_iter().collect())
+    Ok(parameters)
 }
 
 /// Settings in the form of command line options: `-c name=value`, `-cname=value`, `--name=value`,

@@ -11,3 +11,4 @@ pub(crate) mod startup;
 mod subject;
 
 pub use crate::net::tls;
+mod pass_over;

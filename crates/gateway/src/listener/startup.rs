@@ -16,7 +16,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::client::Client;
 use crate::listener::subject::Subject;
-use crate::listener::{authentication, login_settings};
+use crate::listener::{authentication, login_settings, pass_over};
 use crate::metrics::counters::count;
 use crate::net::address::Shown;
 use crate::net::buffered_socket::{End, Io};
@@ -149,6 +149,10 @@ pub(crate) async fn enter(
             say(&mut hello.end, &report).await;
             Ok(None)
         }
+        Err(Refused::PassedOver(report)) => {
+            say(&mut hello.end, &report).await;
+            Ok(None)
+        }
         Err(Refused::Broken(error)) => Err(error),
     }
 }
@@ -158,7 +162,11 @@ pub(crate) async fn enter(
 pub(crate) async fn reject(shared: &Shared, io: Io, address: SocketAddr, report: &Report) {
     let greeting = timeout(limits::GOODBYE_WAIT, read_first_packet(shared, io, address));
     if let Ok(Ok(Some(mut hello))) = greeting.await {
-        say(&mut hello.end, report).await;
+        let report = match &hello.first {
+            FirstPacket::Startup(startup) => pass_over::when_full(startup, report.clone()),
+            FirstPacket::Cancel(_) | FirstPacket::Ssl | FirstPacket::GssEnc => report.clone(),
+        };
+        say(&mut hello.end, &report).await;
     }
 }
 
@@ -172,6 +180,8 @@ fn as_one_line(text: &str) -> String {
 pub(crate) enum Refused {
     /// The client gets this error.
     Report(Box<Report>),
+    /// The same for a client that wants another gateway, which is not worth a line in the log.
+    PassedOver(Box<Report>),
     /// The connection failed.
     Broken(Error),
 }
@@ -368,9 +378,18 @@ async fn admit(
     if let Some(report) = kind.and_then(|_| follower::no_replication(&worker.view())) {
         return Err(report.into());
     }
+    let may_move =
+        hello.by_port.is_none() && !hello.of_group && database != limits::CONSOLE_DATABASE;
+    if pass_over::is_wanted(startup)?
+        && may_move
+        && let Some(report) = pass_over::refusal(worker).await
+    {
+        return Err(Refused::PassedOver(Box::new(report)));
+    }
     let full = || {
-        Report::fatal("53300", "too many clients on this node")
-            .hint("Raise gateway.clients_max, or connect to another node.")
+        let report = Report::fatal("53300", "too many clients on this node")
+            .hint("Raise gateway.clients_max, or connect to another node.");
+        pass_over::when_full(startup, report)
     };
     // Checked before authentication, to spare the effort. A place is taken only after it.
     if shared.is_full(worker) {

@@ -7,6 +7,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quorate_core::NodeId;
+use quorate_replication::Rounds;
 
 use crate::Error;
 use crate::nodes::{remote, stream_header};
@@ -27,6 +28,8 @@ pub struct Lookups {
     /// closes its stream, so that no other one gets its late answer.
     kept: Mutex<Vec<(NodeId, BoxStream)>>,
     patience: Patience,
+    /// Each round has the node whose gateway takes clients, if it does.
+    rounds: Rounds<Option<NodeId>>,
 }
 
 impl Lookups {
@@ -54,6 +57,17 @@ impl Lookups {
     ) -> Result<Option<Fate>, Error> {
         let read: Read<_> = |stream| Box::pin(stream_header::read_fate(stream));
         self.ask(world, node, &stream_header::fate(transaction), read).await
+    }
+
+    /// Whether a node confirms that it is the writer, and that its gateway takes clients. Logins
+    /// share one request, because anybody can begin them.
+    pub(crate) async fn takes_clients(&self, world: &dyn World, node: NodeId) -> bool {
+        let read: Read<_> = |stream| Box::pin(stream_header::read_flag(stream));
+        let round = async {
+            let answer = self.ask(world, node, &stream_header::takes_clients(), read).await;
+            matches!(answer, Ok(true)).then_some(node)
+        };
+        self.rounds.join(round).await == Some(node)
     }
 
     async fn ask<T>(

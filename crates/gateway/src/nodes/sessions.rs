@@ -42,6 +42,8 @@ pub enum Asked {
     Logins(mpsc::Sender<Vec<Login>>),
     /// To terminate the clients with this login.
     Terminate(Login),
+    /// To confirm that a client could log in now.
+    TakesClients,
 }
 
 /// Passes a request to this node's gateway; returns whether it was done.
@@ -166,6 +168,13 @@ impl Sessions {
                     Ok(role) => stream_header::encode_role(role.as_ref()),
                     Err(_) => break,
                 },
+                Lookup::TakesClients => {
+                    let writes =
+                        |local: Local| local.gate.term().is_some() && !local.gate.is_draining();
+                    let takes = self.world.local().is_some_and(writes)
+                        && (self.gateway)(Asked::TakesClients).await;
+                    Bytes::copy_from_slice(&[u8::from(takes)])
+                }
                 Lookup::Fate(transaction) => {
                     let fate = self.world.fate_here(transaction).await;
                     Bytes::copy_from_slice(&stream_header::encode_fate(fate))

@@ -27,6 +27,7 @@ const IDENTIFY: u8 = 11;
 const SIGNAL: u8 = 12;
 const LOGINS: u8 = 13;
 const TERMINATE: u8 = 14;
+const TAKES_CLIENTS: u8 = 15;
 /// The different logins of one gateway's clients: 30,000 with the longest names.
 const LOGINS_BYTES_MAX: usize = 4 << 20;
 /// A role's privileges in an answer. Older gateways take a monitor for an ordinary role.
@@ -72,6 +73,8 @@ pub(crate) enum Lookup {
     Role { name: String },
     /// Asks for the outcome of a transaction.
     Fate(Transaction),
+    /// Asks whether this is the writer's gateway, and takes clients. Older gateways close the stream.
+    TakesClients,
 }
 
 fn frame(kind: u8, body: &[u8]) -> Bytes {
@@ -149,6 +152,11 @@ pub(crate) fn terminate(login: &Login) -> Bytes {
     frame(TERMINATE, &login.encode())
 }
 
+/// The frame that asks whether the writer's gateway takes clients.
+pub(crate) fn takes_clients() -> Bytes {
+    frame(TAKES_CLIENTS, b"")
+}
+
 /// Reads exactly the frame, and nothing behind it.
 pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Opening, Error> {
     let kind = stream.read_u8().await.map_err(Error::io(DOING))?;
@@ -185,6 +193,7 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Openin
                 _ => Err(unknown()),
             }
         }
+        TAKES_CLIENTS => Ok(Opening::Lookup(Lookup::TakesClients)),
         LOGINS => Ok(Opening::Logins),
         TERMINATE => Login::take(&mut &body[..]).map(Opening::Terminate).ok_or_else(unknown),
         ROLE => {

@@ -141,6 +141,19 @@ impl Shared {
         self.clients.load(Ordering::Relaxed) >= worker.view().wanted.clients_max as usize
     }
 
+    /// Whether a client could log in now.
+    pub(crate) fn takes_clients(&self) -> bool {
+        let view = self.world.view();
+        let clients_max = view.wanted.clients_max as usize;
+        let connections_max = (clients_max + limits::BEYOND_CLIENTS).min(self.connections_top);
+        view.draining.is_none()
+            && view.cut_off.is_none()
+            && !self.is_closed()
+            && !self.stopping.load(Ordering::SeqCst)
+            && self.clients.load(Ordering::Relaxed) < clients_max
+            && self.connections.load(Ordering::Relaxed) < connections_max
+    }
+
     /// Counts a connection until the returned value is dropped. `None` if there are too many.
     pub(crate) fn connection(self: &Arc<Self>, worker: &Worker) -> Option<Connection> {
         let most = worker.view().wanted.clients_max as usize + limits::BEYOND_CLIENTS;

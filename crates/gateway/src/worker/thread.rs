@@ -20,6 +20,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::floors::Floors;
 use crate::limits;
+use crate::nodes::lookups::Lookups;
 use crate::nodes::spares::Spares;
 use crate::nodes::wal_waits::WalWaits;
 use crate::patience::Patience;
@@ -92,6 +93,7 @@ pub(crate) struct Worker {
     /// invent.
     lookups: [Semaphore; 2],
     pub(crate) floors: Floors,
+    pub(crate) other_gateways: Lookups,
     pub(crate) wal_waits: WalWaits,
     pub(crate) replays: Replays,
     spare: Cell<BytesMut>,
@@ -135,6 +137,7 @@ impl Worker {
             roles_since: Cell::new(0),
             lookups: [(); 2].map(|()| Semaphore::new(limits::LOOKUPS_MAX)),
             floors: Floors::default(),
+            other_gateways: Lookups::default(),
             wal_waits: WalWaits::default(),
             replays: Replays::default(),
             spare: Cell::default(),

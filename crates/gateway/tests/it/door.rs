@@ -300,7 +300,7 @@ pub(crate) fn node(name: &str) -> NodeId {
 /// A gateway, with its server and cluster.
 pub(crate) struct Door {
     /// Dropped first, so that clients are closed before the server.
-    gateway: Gateway,
+    pub(crate) gateway: Gateway,
     pub(crate) server: Arc<Server>,
     pub(crate) standby: Option<Server>,
     pub(crate) database: String,

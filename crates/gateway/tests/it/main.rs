@@ -28,6 +28,7 @@ mod lost;
 mod metrics;
 mod names;
 mod paced;
+mod pass_over;
 mod pins;
 mod prepared;
 mod raw;

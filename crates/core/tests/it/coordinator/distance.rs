@@ -67,12 +67,12 @@ fn beyond_the_limits_a_finding_names_the_cause_and_nobody_can_take_over() {
 
     seen.status("c").symptoms.flush_ms = Some(4000);
     assert_eq!(seen.prospects(), [(false, true), (false, false)]);
-    expect![[""]].assert_eq(&seen.finding("disk-slow").unwrap());
+    expect!["c's disk needs 4 s for each flush, and a failover bears 2 s at most. Check the disk of the node's directory, and its load"].assert_eq(&seen.finding("disk-slow").unwrap());
 
     seen.status("c").symptoms.flush_ms = None;
     seen.apart("c", "b", 1600);
     assert_eq!(seen.prospects(), [(false, true); 2], "with the writer, each has a majority");
-    expect![[""]].assert_eq(&seen.finding("line-slow").unwrap());
+    expect!["a round trip between b and c takes 1.6 s, and a writer's lease bears 1.2 s at most. Look for congestion with `mtr`, or place the nodes closer together"].assert_eq(&seen.finding("line-slow").unwrap());
     assert!(seen.finding("no-candidate").is_some());
 }
 
@@ -90,7 +90,7 @@ fn the_forecast_counts_round_trips_and_flushes_between_the_survivors() {
     assert_eq!(pause(&mut seen), 4000);
     assert_eq!(seen.finding("slow-failover"), None);
     seen.status("b").symptoms.flush_ms = Some(900);
-    expect![[""]].assert_eq(&seen.finding("slow-failover").unwrap());
+    expect!["a failover would pause writes for about 20 s, because round trips take up to 100 ms and flushes up to 900 ms. Clients would get errors after 10 s. Check the disks and the network, or raise `gateway.hold_ms`"].assert_eq(&seen.finding("slow-failover").unwrap());
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn a_winner_gets_more_time_on_a_slow_disk_and_after_another_has_failed() {
 fn a_preferred_standby_is_named_and_writes_only_with_the_setting() {
     assert_eq!(Seen::three().finding("writer-not-preferred"), None);
     let mut seen = Seen::preferring("");
-    expect![[""]].assert_eq(&seen.finding("writer-not-preferred").unwrap());
+    expect!["a writes, although b has a higher priority and could write. Run `quorate switchover --to b`, or set failback_after_ms to let the writer return by itself"].assert_eq(&seen.finding("writer-not-preferred").unwrap());
     assert_eq!(seen.fails_back(&mut Failback::default(), 100), None);
     seen.lose("b");
     assert_eq!(seen.finding("writer-not-preferred"), None);

@@ -268,7 +268,8 @@ impl Striker<'_> {
     }
 
     fn standby(&mut self) -> Result<(String, String)> {
-        let writer = self.cluster.writer().context("there is no writer")?;
+        // On slow lines, the last switchover of a storm may still be under way.
+        let writer = self.cluster.wait_writer_within(self.cluster.recovery_limit())?;
         let standby = self.random.pick(&self.cluster.others(&writer)).clone();
         Ok((writer, standby))
     }

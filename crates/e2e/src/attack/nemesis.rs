@@ -444,7 +444,8 @@ impl Striker<'_> {
     }
 
     fn leader_kill(&mut self) -> Struck {
-        let leader = self.cluster.status().and_then(|s| s.leader).context("no leader")?;
+        let known = || self.cluster.status()?.leader;
+        let leader = self.cluster.wait_until(self.cluster.recovery_limit(), "a leader", known)?;
         self.say(format!("kill {leader}, the leader"));
         self.cluster.kill_quorate(&leader)?;
         self.last(0, 4);

@@ -489,7 +489,14 @@ mod tests {
         {
             let mut passed = Vec::new();
             let reports = idle.chain(written).chain(flushed);
-            pass_requests(reports, &mut passed, &Writer { awaits_writes }).await.unwrap();
+            pass_requests(
+                reports,
+                &mut passed,
+                (&Prefetched::default(), &ToClient::new(tokio::io::sink())),
+                &Writer { awaits_writes },
+            )
+            .await
+            .unwrap();
             assert_eq!(passed, expected.concat());
         }
     }
@@ -502,7 +509,7 @@ mod tests {
         let mut passed = vec![0; idle.len() + written.len()];
         let reports = idle.chain(written).chain(silence);
         tokio::select! {
-            _ = pass_requests(reports, tunnel, &Writer { awaits_writes: false }) => {}
+            _ = pass_requests(reports, tunnel, (&Prefetched::default(), &ToClient::new(tokio::io::sink())), &Writer { awaits_writes: false }) => {}
             _ = writer.read_exact(&mut passed) => {}
             () = sleep(limits::STARTUP_WAIT) => {}
         }

@@ -207,7 +207,9 @@ mod tests {
 
         let mut before = state;
         let mut last = before.documents.pop_back().unwrap();
-        last.document.postgresql.insert("search_path".to_owned(), "x".repeat(2_000_000));
+        std::sync::Arc::make_mut(&mut last.document)
+            .postgresql
+            .insert("search_path".to_owned(), "x".repeat(2_000_000));
         before.documents.push_back(last);
         Box::pin(force_epoch(&config, before, Vec::new(), "0/1")).await.unwrap();
         let state = read_state(&config).await.unwrap();

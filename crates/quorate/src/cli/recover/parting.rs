@@ -95,7 +95,7 @@ mod tests {
 
     fn after(document: &str, keep: bool) -> (State, String) {
         let mut state = State { cluster_id: "c1".to_owned(), ..State::default() };
-        let document = toml::from_str(document).unwrap();
+        let document: quorate_core::document::Document = toml::from_str(document).unwrap();
         state.documents.push_back(DocumentVersion { version: 1, at: 0, document: document.into() });
         let parting = Parting::of(&state, node("n3"), keep, false, "0a".to_owned());
         for change in parting.changes {

@@ -157,6 +157,7 @@ fn each_finding_has_one_severity_in_the_api_the_page_metrics_and_alerts() {
         host-overloaded       warning   attention/n2/host-overloaded
         lag-over-contract     warning   lag-over-contract/n3
         large-packets-lost    warning   attention/n1/n3/large-packets-lost
+        line-slow             warning   attention/n1/n2/line-slow
         missing-libraries     warning   attention/n2/missing-libraries
         more-slots            warning   no alert
         no-candidate          warning   no alert

@@ -508,8 +508,9 @@ mod tests {
         let (tunnel, mut writer) = tokio::io::duplex(limits::FEEDBACK_CHUNK);
         let mut passed = vec![0; idle.len() + written.len()];
         let reports = idle.chain(written).chain(silence);
+        let answers = (&Prefetched::default(), &ToClient::new(tokio::io::sink()));
         tokio::select! {
-            _ = pass_requests(reports, tunnel, (&Prefetched::default(), &ToClient::new(tokio::io::sink())), &Writer { awaits_writes: false }) => {}
+            _ = pass_requests(reports, tunnel, answers, &Writer { awaits_writes: false }) => {}
             _ = writer.read_exact(&mut passed) => {}
             () = sleep(limits::STARTUP_WAIT) => {}
         }

@@ -63,7 +63,7 @@ struct Work {
 
 /// Runs until the process ends.
 pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
-    while_writer(node, WalArchive(database)).await;
+    Box::pin(while_writer(node, WalArchive(database))).await;
 }
 
 /// The archiving of a database's WAL.

@@ -30,7 +30,10 @@ use crate::tables::TablesChange;
 use crate::upgrade::Upgrade;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 20;
+pub const FORMAT: u32 = 21;
+
+/// The first format whose pools can close a connection whose work is lost.
+pub const LOST_WORK_FORMAT: u32 = 21;
 
 /// The first format whose clusters can replace their CA.
 const CA_ROTATION_FORMAT: u32 = 19;
@@ -378,6 +381,16 @@ pub const FEATURES: &[Feature] = &[
         format: 20,
         name: "`failback_after_ms` in the cluster document",
         is_used: |change| documents(change).iter().any(|d| d.failback_after_ms.is_some()),
+    },
+    Feature {
+        format: LOST_WORK_FORMAT,
+        name: "`on_lost_work` in the settings of pools",
+        is_used: |change| {
+            documents(change).iter().any(|d| {
+                d.gateway.pool.on_lost_work.is_some()
+                    || d.gateway.pools.iter().any(|rule| rule.on_lost_work.is_some())
+            })
+        },
     },
 ];
 

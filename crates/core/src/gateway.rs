@@ -20,7 +20,7 @@ mod pool;
 
 pub use certificates::TlsVersion;
 pub use cut_off::{CutOffWatch, Obstacle, OwnFacts};
-pub use pool::{Pool, PoolMode, PoolRule, PoolSpec};
+pub use pool::{OnLostWork, Pool, PoolMode, PoolRule, PoolSpec};
 
 /// Encryption between clients and gateways.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -354,7 +354,8 @@ impl Gateway {
     /// The section of a new cluster. Reads are `strong`, so that applications see no difference to
     /// a single PostgreSQL. The level is stored by name, so that all nodes use the same one.
     pub fn of_new_cluster() -> Self {
-        Self { consistency: Consistency::Strong, ..Self::default() }
+        let pool = PoolSpec { on_lost_work: Some(OnLostWork::Close), ..PoolSpec::default() };
+        Self { consistency: Consistency::Strong, pool, ..Self::default() }
     }
 
     /// `drain_ms`, or its default.

@@ -19,6 +19,16 @@ pub enum PoolMode {
     Session,
 }
 
+/// What becomes of a client's connection if its work is lost with a server, or has an unknown outcome.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum OnLostWork {
+    /// It ends with a `FATAL` error, as it would end after a crash of PostgreSQL.
+    Close,
+    /// It stays open after an `ERROR`. Some programs then go on without the lost work.
+    Error,
+}
+
 /// Settings of a pool. They change live: connections above a smaller `size` close once they are
 /// free, and a new `mode` applies from each client's next transaction on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -59,6 +69,10 @@ pub struct PoolSpec {
     /// Prepared statements kept on each server connection. The least recently used one is dropped
     /// first. Default 500, up to 100000. 0: none.
     pub prepared_max: u32,
+    /// Whether lost work ends its client's connection. `close` in a new cluster. Unset: as `error`.
+    /// A new document without this setting keeps the present value.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on_lost_work: Option<OnLostWork>,
 }
 
 impl Default for PoolSpec {
@@ -75,6 +89,7 @@ impl Default for PoolSpec {
             lifetime_ms: 3_600_000,
             reuse_unnamed: true,
             prepared_max: 500,
+            on_lost_work: None,
         }
     }
 }
@@ -123,6 +138,9 @@ pub struct PoolRule {
     /// As in [`PoolSpec`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prepared_max: Option<u32>,
+    /// As in [`PoolSpec`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub on_lost_work: Option<OnLostWork>,
     /// Which nodes answer reads, instead of the section's `read_from`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub read_from: Option<ReadFrom>,
@@ -164,6 +182,7 @@ impl Default for PoolRule {
             lifetime_ms: None,
             reuse_unnamed: None,
             prepared_max: None,
+            on_lost_work: None,
             read_from: None,
             only_reads: None,
             consistency: None,
@@ -231,6 +250,12 @@ impl Gateway {
 }
 
 impl PoolSpec {
+    /// Takes `on_lost_work` from the settings in force, unless it is set. Otherwise a file from before
+    /// that setting would silently make a cluster less safe.
+    pub fn keep_choice_of(&mut self, present: &Self) {
+        self.on_lost_work = self.on_lost_work.or(present.on_lost_work);
+    }
+
     pub(super) fn validate(&self, path: &str, problems: &mut Vec<Invalid>) {
         let ranges = [
             ("size", self.size.into(), 1, SIZE_TOP),
@@ -269,6 +294,7 @@ impl PoolRule {
                 lifetime_ms: rule.lifetime_ms.unwrap_or(spec.lifetime_ms),
                 reuse_unnamed: rule.reuse_unnamed.unwrap_or(spec.reuse_unnamed),
                 prepared_max: rule.prepared_max.unwrap_or(spec.prepared_max),
+                on_lost_work: rule.on_lost_work.or(spec.on_lost_work),
             },
             read_from: rule.read_from.unwrap_or(pool.read_from),
             only_reads: pool.only_reads,

@@ -223,3 +223,14 @@ fn synchronous_commit_is_read_as_postgresql_does() {
     assert_eq!(SynchronousCommit::from_setting("remote"), None);
     assert!(Off < Local && Local < RemoteWrite && RemoteWrite < On && On < RemoteApply);
 }
+
+#[test]
+fn only_a_choice_changes_what_lost_work_does() {
+    use super::OnLostWork::{Close, Error};
+    let text = r#"{"pools":[{"role":["old"],"on_lost_work":"error"}]}"#;
+    let mut applied: Gateway = serde_json::from_str(text).unwrap();
+    assert_eq!(applied.pool_for("shop", "app").spec.on_lost_work, None);
+    applied.pool.keep_choice_of(&Gateway::of_new_cluster().pool);
+    assert_eq!(applied.pool_for("shop", "app").spec.on_lost_work, Some(Close));
+    assert_eq!(applied.pool_for("shop", "old").spec.on_lost_work, Some(Error));
+}

@@ -90,6 +90,8 @@ const NEWER: &[(&str, &str)] = &[
     ("gateway::Gateway", "ldap"),
     ("gateway::Gateway", "maps"),
     ("gateway::Gateway", "tls_min_version"),
+    ("gateway::PoolRule", "on_lost_work"),
+    ("gateway::PoolSpec", "on_lost_work"),
     ("health::Beat", "lease_ms"),
     ("health::BeatAnswer", "lease_ms"),
     ("slots::GapCause", "forced_lead"),

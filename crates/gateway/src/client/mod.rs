@@ -17,7 +17,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use quorate_core::{Lsn, NodeId};
-use quorate_wire::backend::Status;
+use quorate_wire::backend::{Report, Status};
 
 use crate::client::history::History;
 pub(crate) use crate::client::local_block::{DeferredBlock, LocalBlock, Lost};
@@ -46,6 +46,8 @@ pub(crate) struct Client {
     pub(crate) account: Rc<Account>,
     pub(crate) handle: Rc<Handle>,
     pub(crate) login: Login,
+    /// The answer to its present request, with which the connection ends.
+    pub(crate) final_error: Option<Box<Report>>,
 
     // The state that follows it from server to server.
     pub(crate) settings: Rc<Settings>,
@@ -130,6 +132,7 @@ impl Client {
         Self {
             end,
             input: Input::default(),
+            final_error: None,
             options: Options::new(account.spec(), by_port, &settings),
             account,
             handle,

@@ -4,7 +4,7 @@ use quorate_wire::backend::{Report, Status};
 
 use crate::client::local_answers::{answer, begin_tag, refuse};
 use crate::client::{Client, Lost};
-use crate::failover::repeated_read;
+use crate::failover::{closing, repeated_read};
 use crate::protocol::group::{Group, Only};
 use crate::worker::thread::Worker;
 
@@ -16,6 +16,10 @@ use crate::worker::thread::Worker;
 /// has failed.
 pub(crate) fn turn_away(worker: &Worker, client: &mut Client, group: &Group, report: Report) {
     let report = repeated_read::error(client, report);
+    if closing::is_final(client, group, &report) {
+        client.final_error = Some(Box::new(report));
+        return;
+    }
     let is_in_block = client.block.take_deferred().is_some();
     if group.only == Only::Begin && group.whole && !is_in_block {
         let tag = begin_tag(client);

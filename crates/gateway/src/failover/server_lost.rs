@@ -11,7 +11,7 @@ use quorate_wire::frame::put;
 use crate::client::local_answers::ready;
 use crate::client::outcome::{After, End};
 use crate::client::{Client, Lost, sequences};
-use crate::failover::repeated_read;
+use crate::failover::{closing, repeated_read};
 use crate::metrics::counters::count;
 use crate::pool::server::{Part, Server};
 use crate::protocol::exchange::{Kind, Undo};
@@ -32,9 +32,14 @@ pub(crate) async fn is_up(worker: &Rc<Worker>, client: &Client, server: &Server)
 }
 
 /// The error for a client whose read an administrator ended.
-pub(crate) fn dismissed() -> Report {
-    Report::error("57014", "an operator terminated this statement (pg_terminate_backend)")
-        .detail("The connection to the gateway stays open.")
+pub(crate) fn dismissed(client: &Client) -> Report {
+    let message = "an operator terminated this statement (pg_terminate_backend)";
+    match client.account.spec().closes_on_loss {
+        true => Report::fatal("57P01", message).hint("Reconnect."),
+        false => {
+            Report::error("57014", message).detail("The connection to the gateway stays open.")
+        }
+    }
 }
 
 /// PostgreSQL's command tag for a committed transaction.
@@ -50,6 +55,16 @@ enum Outcome {
     UndoneInBlock,
     /// Unknown.
     Unknown,
+}
+
+impl Outcome {
+    /// The error for a client that cannot get its true answer.
+    fn error(&self, why: &str) -> Report {
+        match self {
+            Self::Done(_) | Self::Unknown => unknown(why),
+            Self::Undone | Self::UndoneInBlock => undone(why),
+        }
+    }
 }
 
 /// Handles the loss of a server connection in use: tells the client what became of its work.
@@ -128,12 +143,16 @@ pub(crate) async fn lost(
         Outcome::Undone | Outcome::UndoneInBlock => false,
     };
     let stays = pinned.or(leaves.then_some(made));
-    if let Some(because) = stays
-        && !(matches!(outcome, Outcome::Done(_)) && is_single_statement(&owed))
-    {
+    let is_answered = matches!(outcome, Outcome::Done(_)) && is_single_statement(&owed);
+    let must_close =
+        client.account.spec().closes_on_loss || in_block && progress.has_housekeeping();
+    if !is_answered && (must_close || stays.is_some()) {
         let held = client.holdback.take_answer();
         client.end.out.extend_from_slice(&held);
-        return Err(End::Error(Box::new(session_and_work_lost(&outcome, why, because))));
+        return Err(match stays {
+            Some(because) => End::Error(Box::new(session_and_work_lost(&outcome, why, because))),
+            None => closing::end(outcome.error(why)),
+        });
     }
     answer_open_requests(client, &mut server, (&outcome, progress.leaves_block_open()), why);
     // Frees the connection's place in the pool before the wait for the client.
@@ -248,8 +267,7 @@ fn answer_open_requests(
             }
             return answer_as_done(client, &owed, tag, status);
         }
-        Outcome::Done(_) | Outcome::Unknown => unknown(why),
-        Outcome::Undone | Outcome::UndoneInBlock => undone(why),
+        outcome => outcome.error(why),
     };
     let (mut told, mut in_pipeline, mut given_up) = (false, false, 0);
     for kind in owed.iter().filter(|kind| **kind != Kind::CopyEnd) {

@@ -6,7 +6,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use quorate_core::NodeId;
-use quorate_core::gateway::{Consistency, Gateway, PoolMode, ReadFrom, SynchronousCommit};
+use quorate_core::gateway::{
+    Consistency, Gateway, OnLostWork, PoolMode, ReadFrom, SynchronousCommit,
+};
 use quorate_wire::Startup;
 use quorate_wire::backend::Report;
 use quorate_wire::sql::Shapes;
@@ -44,6 +46,8 @@ pub(crate) struct Spec {
     pub(crate) lifetime_ms: u64,
     pub(crate) reuse_unnamed: bool,
     pub(crate) prepared_max: usize,
+    /// Lost work ends its client's connection.
+    pub(crate) closes_on_loss: bool,
     pub(crate) consistency: Consistency,
     /// The consistency of clients that ask for replicas without naming a level.
     pub(crate) on_replicas: Consistency,
@@ -85,6 +89,7 @@ impl Spec {
             lifetime_ms: or_ever(spec.lifetime_ms),
             reuse_unnamed: spec.reuse_unnamed,
             prepared_max: spec.prepared_max as usize,
+            closes_on_loss: spec.on_lost_work == Some(OnLostWork::Close),
             consistency: pool.consistency,
             on_replicas: pool.on_replicas,
             read_from: pool.read_from,

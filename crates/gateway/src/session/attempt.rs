@@ -172,7 +172,7 @@ pub(crate) async fn linked(
                 if let Some((after, is_terminated)) = take_back(&mut relay, group, &event) {
                     if is_terminated && Box::pin(server_lost::is_up(worker, client, &server)).await
                     {
-                        turn_away(worker, client, group, server_lost::dismissed());
+                        turn_away(worker, client, group, server_lost::dismissed(client));
                         return Ok(After::Done);
                     }
                     return Ok(after);

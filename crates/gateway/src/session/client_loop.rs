@@ -8,6 +8,7 @@ use quorate_wire::sql::Access;
 
 use crate::client::outcome::{After, End};
 use crate::client::{Client, LocalBlock, local_answers, planned_work, transaction_times};
+use crate::failover::closing;
 use crate::failover::no_server::turn_away;
 use crate::metrics::counters::count;
 use crate::protocol::group::{Group, Messages};
@@ -26,6 +27,9 @@ use crate::worker::thread::Worker;
 /// Serves a client until it leaves.
 pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
     loop {
+        if let Some(report) = client.final_error.take() {
+            return closing::end(*report);
+        }
         client.handle.state.set(State::Idle);
         let mut group = match next(worker, client).await {
             Ok(Some(group)) => group,

@@ -1,9 +1,9 @@
 //! Clients that lost their transaction block with its server: which errors they get, and how they
 //! end the block.
 //!
-//! On PostgreSQL a lost transaction takes its connection along, so no driver can miss the loss. Here
-//! the connection stays, and a driver may ignore any answer. So each statement that would commit a lost
-//! block fails, however many errors came before.
+//! The error waits for the client's next request, because drivers drop the SQLSTATE of one that answers
+//! nothing. With `on_lost_work = "error"` the connection then stays, and a driver may ignore any answer.
+//! So each statement that would commit a lost block fails, however many errors came before.
 
 use std::rc::Rc;
 
@@ -15,13 +15,14 @@ use crate::client::local_answers::{answer, closes, refuse};
 use crate::client::message_group::{first_text, first_verb};
 use crate::client::outcome::{After, End};
 use crate::client::{Client, Lost};
+use crate::failover::closing;
 use crate::failover::no_server::{fail_block, turn_away};
 use crate::limits;
 use crate::metrics::route::{Because, Route};
 use crate::protocol::group::Group;
 use crate::session::attempt::{link, linked, protocol, unlink};
 use crate::session::checkout::{Unset, settings};
-use crate::transaction::statements::commits;
+use crate::transaction::statements::{commits, is_housekeeping};
 use crate::transaction::{Abort, TransactionState};
 use crate::worker::server_connection::writer;
 use crate::worker::thread::Worker;
@@ -55,6 +56,15 @@ pub(crate) async fn after_loss(
     let only_prepares = tags(client, group).all(|tag| b"CPDSH".contains(&tag));
     let is_harmless = rolls_back || ends && only_prepares;
     let may_commit = first_text(client).is_some_and(|(_, script)| commits(script.first));
+    let is_final =
+        |report| closing::is_final(client, group, report) || first.is_some_and(is_housekeeping);
+    match &lost {
+        Lost::Unreported(_) if is_harmless && group.texts == 1 => {}
+        Lost::Unreported(report) | Lost::Implicit(report) if is_final(report) => {
+            return Err(closing::end(report.clone()));
+        }
+        Lost::Unreported(_) | Lost::Implicit(_) | Lost::Reported(_) | Lost::Failed { .. } => {}
+    }
     match lost {
         Lost::Implicit(report) => turn_away(worker, client, group, report),
         // After a failed COMMIT the client is outside of any block.
@@ -149,6 +159,7 @@ async fn in_failed_block(
             }
             Ok(())
         }
+        Err(report) if closing::is_final(client, group, &report) => Err(closing::end(*report)),
         Err(report) => {
             client.block.lose(lost);
             refuse(client, group, &report, Status::Failed);

@@ -2,6 +2,8 @@
 
 use quorate_wire::sql::{Script, Verb};
 
+use crate::transaction::statements::is_housekeeping;
+
 /// How the client has asked to end a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ending {
@@ -37,6 +39,8 @@ pub(crate) struct Progress {
     may_recover: bool,
     /// An end was sent, yet the block is still open. A bound `COMMIT` may run later.
     has_bound_end: bool,
+    /// A driver's own statement was sent since the last complete answer.
+    has_housekeeping: bool,
 }
 
 impl Progress {
@@ -53,6 +57,7 @@ impl Progress {
         }));
         self.leaves_block_open = script.opens.unwrap_or(self.leaves_block_open);
         self.may_recover |= matches!(script.first, Verb::RollbackTo);
+        self.has_housekeeping |= is_housekeeping(script.first);
     }
 
     /// Records a statement, and how it ends the transaction.
@@ -85,6 +90,7 @@ impl Progress {
     /// is the next transaction, or the same one after its end failed.
     pub(super) fn continues(&mut self) -> bool {
         self.may_recover = false;
+        self.has_housekeeping = false;
         let Phase::Ending { after_error, .. } = self.phase else { return false };
         self.phase = if after_error { Phase::Failed } else { Phase::Open };
         self.has_bound_end = true;
@@ -119,6 +125,10 @@ impl Progress {
     /// Whether the client expects to be in a block after all that it has sent.
     pub(crate) fn leaves_block_open(self) -> bool {
         self.leaves_block_open
+    }
+
+    pub(crate) fn has_housekeeping(self) -> bool {
+        self.has_housekeeping
     }
 
     pub(crate) fn may_recover(self) -> bool {

@@ -57,6 +57,11 @@ pub(crate) fn rolls_back(verb: Verb) -> bool {
     matches!(verb, Verb::Rollback { .. } | Verb::RollbackTo)
 }
 
+/// Whether drivers send such a statement by themselves, and may keep its error from the application.
+pub(crate) fn is_housekeeping(verb: Verb) -> bool {
+    matches!(verb, Verb::Deallocate(_) | Verb::Close(_) | Verb::Empty)
+}
+
 /// Whether a text only rolls a transaction back. Its ID does not matter then.
 pub(crate) fn undoes(script: &Script) -> bool {
     script.statements == 1 && matches!(script.first, Verb::Rollback { .. })

@@ -545,6 +545,13 @@ impl Door {
         set_writer(&self.cluster, self.mode, term);
     }
 
+    /// The same server becomes the writer of the next term.
+    pub(crate) async fn fail_over(&self) {
+        self.no_writer();
+        self.writer(Term(self.cluster_term().0 + 1));
+        self.heard().await;
+    }
+
     /// The writer is a node that stays silent.
     pub(crate) fn silent_writer(&self, term: Term) {
         self.gate.close();

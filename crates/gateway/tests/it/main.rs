@@ -4,6 +4,7 @@
 
 mod blocks;
 mod bounds;
+mod closing;
 mod code;
 mod console;
 mod constants;

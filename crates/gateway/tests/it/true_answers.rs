@@ -67,7 +67,7 @@ async fn each_commit_of_a_lost_block_fails(mode: Mode) -> Result<()> {
             raw.ask(sql).await?.ok();
         }
         fail_over(&door).await;
-        assert_eq!(raw.ask("DEALLOCATE ALL").await?.code(), "40001");
+        assert_eq!(raw.ask("SELECT 1").await?.code(), "40001");
         assert_eq!(raw.ask("ROLLBACK TO a").await?.code(), "40001");
         assert_eq!(raw.exchange(ignored()).await?.status, 'E');
         let answer = raw.exchange(commit()).await?;

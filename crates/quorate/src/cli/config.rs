@@ -269,6 +269,7 @@ async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool
     if !sets_consistency(text) {
         document.gateway.consistency = now.document.gateway.consistency.when_left_out();
     }
+    document.gateway.pool.keep_choice_of(&now.document.gateway.pool);
     let problems = document.validate();
     if !problems.is_empty() {
         let list: Vec<String> = problems.iter().map(ToString::to_string).collect();
@@ -347,6 +348,7 @@ fn changed(document: &Document, key: &str, value: Option<toml::Value>) -> Result
 fn reset_note(before: &DocumentVersion, text: &str) -> Result<Option<String>> {
     let mut after = text_file::document(text)?;
     after.gateway.consistency = before.document.gateway.consistency.when_left_out();
+    after.gateway.pool.keep_choice_of(&before.document.gateway.pool);
     let [old, new] = [&before.document, &after].map(toml::Table::try_from);
     let mut names = config_keys::reset(&old?, &text.parse()?, &new?);
     if names.len() > RESET_NAMES_MAX {

@@ -452,7 +452,8 @@ impl CanaryClient {
                     let code = reported.code().code();
                     self.log.reason(&format!("{code} {}", reported.message()));
                     let open = code.starts_with("08") || code.starts_with("57") && code != "57P03";
-                    Failed { open, answered: !client.is_closed() && !code.starts_with("57P0") }
+                    let is_closed = client.is_closed() || reported.severity() == "FATAL";
+                    Failed { open, answered: !is_closed && !code.starts_with("57P0") }
                 }
                 None => {
                     self.log.reason("the gateway closed the connection");

@@ -80,6 +80,7 @@ async fn set_document(api: Api, ask: DocumentRequest) -> Reply<SetDocument> {
     if !names_level {
         document.gateway.consistency = state.document().gateway.consistency.when_left_out();
     }
+    document.gateway.pool.keep_choice_of(&state.document().gateway.pool);
     let mut notes = forget_departed(&state, &mut document);
     let stored = state.documents.iter().rev().map(|version| &version.document.gateway);
     let mut problems = document.gateway.restore_secrets(stored);

@@ -1,4 +1,4 @@
-//! Reports the gateway's pools that lack server connections.
+//! Reports the gateway's pools that lack server connections, or a choice about lost work.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -7,7 +7,8 @@ use futures_util::future::BoxFuture;
 use quorate_agent::Node;
 use quorate_api::status::ClusterStatus;
 use quorate_core::NodeId;
-use quorate_core::finding::Finding;
+use quorate_core::compatibility::LOST_WORK_FORMAT;
+use quorate_core::finding::{Finding, Severity};
 use quorate_gateway::{Meter, Shortage};
 
 use crate::context::{Api, Panel, Routes, Subsystem};
@@ -19,13 +20,13 @@ const AREA: &str = "gateway";
 const POOLS_MAX: usize = 3;
 
 pub(crate) struct Pools {
-    me: NodeId,
+    node: Arc<Node>,
     meter: OnceLock<Meter>,
 }
 
 impl Pools {
-    pub(super) fn new(node: &Node) -> Self {
-        Self { me: node.parts.me, meter: OnceLock::new() }
+    pub(super) fn new(node: &Arc<Node>) -> Self {
+        Self { node: Arc::clone(node), meter: OnceLock::new() }
     }
 
     /// Begins to report on this gateway.
@@ -44,7 +45,8 @@ impl Subsystem for Pools {
     fn findings(&self) -> Vec<Finding> {
         let mut all = self.meter.get().map(Meter::shortages).unwrap_or_default();
         all.sort_by_key(|short| std::cmp::Reverse((short.pinned, short.waiting)));
-        all.iter().take(POOLS_MAX).map(|short| finding(self.me, short)).collect()
+        let short = all.iter().take(POOLS_MAX).map(|short| finding(self.node.parts.me, short));
+        short.chain(lost_work_unchosen(&self.node)).collect()
     }
 
     fn metrics(&self, _: &ClusterStatus, _: &mut Out<'_>) -> fmt::Result {
@@ -54,6 +56,24 @@ impl Subsystem for Pools {
     fn panel<'a>(&'a self, _: &'a Api, _: &'a ClusterStatus) -> BoxFuture<'a, Option<Panel>> {
         Box::pin(async { None })
     }
+}
+
+/// The writer's node reports this once all nodes are upgraded: until then, the choice is rejected.
+fn lost_work_unchosen(node: &Node) -> Option<Finding> {
+    let state = node.parts.consensus.state();
+    node.serves(&state)?;
+    let is_upgraded = |name: &NodeId| {
+        *name == node.parts.me
+            || node.parts.health.status_of(*name).is_some_and(|it| it.format >= LOST_WORK_FORMAT)
+    };
+    let is_unchosen = state.document().gateway.pool.on_lost_work.is_none();
+    let sentence = "a connection stays open when a failover loses its work, and some programs then \
+                    go on without that work";
+    let remedy = "Run `quorate config set gateway.pool.on_lost_work close`, or choose `error` to \
+                  keep this behaviour";
+    (is_unchosen && state.nodes.keys().all(is_upgraded)).then(|| {
+        Finding::new(AREA, "lost-work-unchosen", sentence).severity(Severity::Info).remedy(remedy)
+    })
 }
 
 fn finding(gateway: NodeId, short: &Shortage) -> Finding {

@@ -56,6 +56,6 @@ pub use worker::clients::{ClientSnapshot, Terminated};
 pub use worker::drain::Remaining;
 pub use worker::handle::State as Activity;
 pub use world::{
-    Bound, Broken, Distance, Fate, Found, Local, Made, Replica, Role, Token, Transaction, View,
-    World, Writer,
+    Bound, Broken, Crash, Distance, Fate, Found, Local, Made, Replica, Role, Token, Transaction,
+    View, World, Writer,
 };

@@ -131,6 +131,9 @@ pub const RECORDED_MAX: usize = 64;
 /// How often a request is repeated.
 pub const RETRIES_MAX: u32 = 3;
 
+/// How long a node may take to report which process has crashed. Its host may be short of memory.
+pub const CRASH_REPORT_WAIT: Duration = Duration::from_secs(3);
+
 /// A read that is as old as this is not repeated when an administrator terminates its backend.
 pub const DISMISSED_AFTER: Duration = Duration::from_secs(1);
 

@@ -264,6 +264,17 @@ pub enum Fate {
     Unknown,
 }
 
+/// Whether a server connection has ended by a crash.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Crash {
+    /// The server still runs.
+    None,
+    /// The connection's own process has died, and has taken the server along.
+    OfProcess,
+    /// The server is gone for another reason, or for an unknown one.
+    OfServer,
+}
+
 /// A transaction that may write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Transaction {
@@ -331,6 +342,11 @@ pub trait World: Send + Sync + 'static {
     /// The same on the server here, if it is the writer: `None` when it is not, or does not know
     /// yet.
     fn fate_here(&self, transaction: Transaction) -> BoxFuture<'_, Option<Fate>>;
+
+    /// Why the connection to this process of the local server has ended. The caller limits the time.
+    fn crash_here(&self, _pid: i32) -> BoxFuture<'_, Crash> {
+        Box::pin(async { Crash::None })
+    }
 
     /// A secret that all nodes know and no client does.
     fn secret(&self) -> [u8; 32];

@@ -33,6 +33,7 @@ mod bootstrap;
 mod checkpoint;
 mod clone;
 mod conf;
+mod crashes;
 mod directory_lock;
 mod disk_reserve;
 mod fetched_wal;
@@ -83,6 +84,7 @@ pub use conf::{
     kept_log, write as write_settings,
 };
 pub use controldata::{ControlData, ends_with_shutdown, log_end, read as read_control_data};
+pub use crashes::await_exit_report;
 pub use deathsig::become_subreaper;
 pub use directory_lock::Claim;
 pub use disk_probe::{DiskHealth, DiskProbe};

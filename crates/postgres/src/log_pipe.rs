@@ -21,6 +21,7 @@ use rustix::io::Errno;
 use rustix::pipe::{PipeFlags, fcntl_getpipe_size, fcntl_setpipe_size, pipe_with};
 
 use crate::User;
+use crate::crashes::Crashes;
 use crate::limits::LOG_PIPE_BYTES;
 use crate::log_writer::LogWriter;
 
@@ -41,6 +42,7 @@ pub(crate) struct LogPipe {
     /// Bytes may have left the pipe without being searched yet.
     is_reading: AtomicBool,
     alarms: AtomicU64,
+    pub(crate) crashes: Crashes,
     pub(crate) writer: LogWriter,
 }
 
@@ -70,6 +72,7 @@ impl LogPipe {
             buffer: Mutex::new(buffer.into()),
             is_reading: AtomicBool::new(false),
             alarms: AtomicU64::new(0),
+            crashes: Crashes::default(),
             writer: LogWriter::start()?,
         };
         Ok((log, input))
@@ -100,6 +103,7 @@ impl LogPipe {
             self.alarms.fetch_add(1, Ordering::SeqCst);
         }
         self.is_reading.store(false, Ordering::SeqCst);
+        self.crashes.search(&buffer[kept..kept + len]);
         self.writer.append(&buffer[kept..kept + len]);
         buffer.copy_within(len..len + kept, 0);
         read != Ok(0)

@@ -156,6 +156,12 @@ impl Server {
         line.poll_with(self.log.as_fd()).map(|is_readable| self.log.alarms(is_readable))
     }
 
+    /// The processes whose failure the postmaster has logged in the last seconds.
+    pub fn failed_processes(&self) -> Vec<i32> {
+        self.log.drain();
+        self.log.crashes.recent()
+    }
+
     /// Starts PostgreSQL as a standby. Returns the postmaster's pid as soon as the process exists;
     /// `Admin::wait_ready` waits for connections.
     ///

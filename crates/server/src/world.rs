@@ -25,7 +25,8 @@ use quorate_core::{Lsn, Moment, NodeId, State, Term};
 use quorate_gateway::nodes::lookups::Lookups;
 use quorate_gateway::nodes::outcome;
 use quorate_gateway::{
-    Bound, BoxStream, Distance, Fate, Found, Local, Made, Role, Token, Transaction, View, Writer,
+    Bound, BoxStream, Crash, Distance, Fate, Found, Local, Made, Role, Token, Transaction, View,
+    Writer,
 };
 use quorate_link::{Kind, clock};
 use quorate_replication::Level;
@@ -534,6 +535,10 @@ impl quorate_gateway::World for Cluster {
             let here = self.view().writer.is_some_and(|w| w.here && w.term >= transaction.term);
             if here { self.fate_on_writer(transaction).await } else { None }
         })
+    }
+
+    fn crash_here(&self, pid: i32) -> BoxFuture<'_, Crash> {
+        Box::pin(self.crash(pid))
     }
 
     fn secret(&self) -> [u8; 32] {

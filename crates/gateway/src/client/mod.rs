@@ -31,6 +31,7 @@ use crate::metrics::route::{Because, Route};
 use crate::net::buffered_socket::End;
 use crate::pool::account::Account;
 use crate::pool::logins::Known;
+use crate::pool::server::Part;
 use crate::protocol::holdback::Holdback;
 use crate::protocol::partial_message::PartialMessage;
 use crate::protocol::settings::{ENCODING, Settings};
@@ -102,6 +103,8 @@ pub(crate) struct Routing {
     pub(crate) replica: ReplicaRead,
     /// The read was cut off on the writer, where it may have committed a hidden write.
     pub(crate) repeats_read: bool,
+    /// The server that was lost while it ran the present request, with its incarnation.
+    pub(crate) lost_server: Option<(NodeId, Part, u64)>,
 }
 
 /// What the routing has found out about a client's read on a replica.
@@ -148,6 +151,7 @@ impl Client {
                 route: Cell::new(Route::Replica),
                 replica: ReplicaRead::default(),
                 repeats_read: false,
+                lost_server: None,
             },
             holdback: Holdback::default(),
         }

@@ -1,6 +1,7 @@
 //! The answers for clients whose server is lost, or that get none.
 
 pub(crate) mod closing;
+pub(crate) mod crash;
 pub(crate) mod no_server;
 pub(crate) mod repeated_read;
 pub(crate) mod server_lost;

@@ -11,7 +11,7 @@ use quorate_wire::frame::put;
 use crate::client::local_answers::ready;
 use crate::client::outcome::{After, End};
 use crate::client::{Client, Lost, sequences};
-use crate::failover::{closing, repeated_read};
+use crate::failover::{closing, crash, repeated_read};
 use crate::metrics::counters::count;
 use crate::pool::server::{Part, Server};
 use crate::protocol::exchange::{Kind, Undo};
@@ -342,6 +342,9 @@ fn answer_as_done(client: &mut Client, owed: &[Kind], tag: &[u8], status: Status
 }
 
 pub(crate) fn undone(why: &str) -> Report {
+    if why == crash::REASON {
+        return crash::error();
+    }
     Report::error("40001", format!("the transaction was rolled back: {why}"))
         .hint("You can safely retry the transaction on this connection.")
 }
@@ -356,6 +359,9 @@ pub(crate) fn unknown(why: &str) -> Report {
 /// error about the work alone, drivers would continue.
 fn session_and_work_lost(outcome: &Outcome, why: &str, because: &str) -> Report {
     let (code, what, then) = match outcome {
+        Outcome::Undone | Outcome::UndoneInBlock if why == crash::REASON => {
+            return crate::error::fatal(crash::error());
+        }
         Outcome::Undone | Outcome::UndoneInBlock => {
             ("40001", "the transaction was rolled back", "Then retry the transaction.")
         }

@@ -13,7 +13,7 @@ use crate::Error;
 use crate::nodes::{remote, stream_header};
 use crate::patience::Patience;
 use crate::stream::{BoxFuture, BoxStream};
-use crate::world::{Fate, Role, Transaction, World};
+use crate::world::{Crash, Fate, Role, Transaction, World};
 
 /// Idle streams that stay open. Each costs TCP's keepalive packets, and few lookups overlap.
 const KEPT_MAX: usize = 4;
@@ -57,6 +57,12 @@ impl Lookups {
     ) -> Result<Option<Fate>, Error> {
         let read: Read<_> = |stream| Box::pin(stream_header::read_fate(stream));
         self.ask(world, node, &stream_header::fate(transaction), read).await
+    }
+
+    /// Asks another node whether a process of its server has crashed.
+    pub(crate) async fn crash(&self, world: &dyn World, node: NodeId, pid: i32) -> Crash {
+        let read: Read<_> = |stream| Box::pin(stream_header::read_crash(stream));
+        self.ask(world, node, &stream_header::crash(pid), read).await.unwrap_or(Crash::OfServer)
     }
 
     /// Whether a node confirms that it is the writer, and that its gateway takes clients. Logins

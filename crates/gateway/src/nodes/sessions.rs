@@ -24,7 +24,7 @@ use crate::protocol::exchange::POSITION;
 use crate::replication::wal_sender;
 pub use crate::stream::Ended;
 use crate::stream::{BoxFuture, Stream};
-use crate::world::{Local, World};
+use crate::world::{Crash, Local, World};
 use crate::{Error, floors, limits};
 
 /// A request from another node's gateway to this node's gateway.
@@ -174,6 +174,10 @@ impl Sessions {
                     let takes = self.world.local().is_some_and(writes)
                         && (self.gateway)(Asked::TakesClients).await;
                     Bytes::copy_from_slice(&[u8::from(takes)])
+                }
+                Lookup::Crash(pid) => {
+                    let crash = timeout(limits::CRASH_REPORT_WAIT, self.world.crash_here(pid));
+                    stream_header::encode_crash(crash.await.unwrap_or(Crash::OfServer))
                 }
                 Lookup::Fate(transaction) => {
                     let fate = self.world.fate_here(transaction).await;

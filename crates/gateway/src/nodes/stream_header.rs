@@ -11,7 +11,7 @@ use crate::Error;
 use crate::nodes::clients::{Identity, Login, Signal};
 use crate::pool::eviction::Eviction;
 use crate::pool::server::Part;
-use crate::world::{Fate, Role, Transaction};
+use crate::world::{Crash, Fate, Role, Transaction};
 
 const WRITER: u8 = 1;
 const CANCEL: u8 = 2;
@@ -28,6 +28,7 @@ const SIGNAL: u8 = 12;
 const LOGINS: u8 = 13;
 const TERMINATE: u8 = 14;
 const TAKES_CLIENTS: u8 = 15;
+const CRASH: u8 = 16;
 /// The different logins of one gateway's clients: 30,000 with the longest names.
 const LOGINS_BYTES_MAX: usize = 4 << 20;
 /// A role's privileges in an answer. Older gateways take a monitor for an ordinary role.
@@ -73,6 +74,8 @@ pub(crate) enum Lookup {
     Role { name: String },
     /// Asks for the outcome of a transaction.
     Fate(Transaction),
+    /// Asks whether this server process has crashed. Older gateways close the stream.
+    Crash(i32),
     /// Asks whether this is the writer's gateway, and takes clients. Older gateways close the stream.
     TakesClients,
 }
@@ -157,6 +160,11 @@ pub(crate) fn takes_clients() -> Bytes {
     frame(TAKES_CLIENTS, b"")
 }
 
+/// The frame that asks whether a server process has crashed.
+pub(crate) fn crash(pid: i32) -> Bytes {
+    frame(CRASH, &pid.to_be_bytes())
+}
+
 /// Reads exactly the frame, and nothing behind it.
 pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Opening, Error> {
     let kind = stream.read_u8().await.map_err(Error::io(DOING))?;
@@ -194,6 +202,10 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Openin
             }
         }
         TAKES_CLIENTS => Ok(Opening::Lookup(Lookup::TakesClients)),
+        CRASH => {
+            let pid = body[..].try_into().map_err(|_| unknown())?;
+            Ok(Opening::Lookup(Lookup::Crash(i32::from_be_bytes(pid))))
+        }
         LOGINS => Ok(Opening::Logins),
         TERMINATE => Login::take(&mut &body[..]).map(Opening::Terminate).ok_or_else(unknown),
         ROLE => {
@@ -344,6 +356,24 @@ pub(crate) async fn read_fate(
         1 => Some(Fate::Committed),
         2 => Some(Fate::Aborted),
         _ => Some(Fate::Unknown),
+    })
+}
+
+/// The answer about a crash.
+pub(crate) fn encode_crash(crash: Crash) -> Bytes {
+    Bytes::from_static(match crash {
+        Crash::None => &[0],
+        Crash::OfProcess => &[1],
+        Crash::OfServer => &[2],
+    })
+}
+
+/// Reads the answer about a crash.
+pub(crate) async fn read_crash(stream: &mut (impl AsyncRead + Unpin)) -> Result<Crash, Error> {
+    Ok(match stream.read_u8().await.map_err(Error::io(DOING))? {
+        0 => Crash::None,
+        1 => Crash::OfProcess,
+        _ => Crash::OfServer,
     })
 }
 

@@ -218,6 +218,10 @@ impl<'a> Relay<'a> {
         loop {
             let control = &self.server.control;
             if control.is_cut() || self.client.holdback.is_active() && control.is_silent() {
+                if !self.ahead.is_empty() {
+                    // Records the fast path's request, which may have crashed the server.
+                    let _ = self.up(cx, &mut scratch);
+                }
                 return Poll::Ready(Event::Cut);
             }
             let down = match std::mem::take(&mut asks) {

@@ -1,7 +1,6 @@
 //! One attempt at a transaction on a server connection: starts the relay, and acts on its events.
 
 use std::rc::Rc;
-use std::time::Duration;
 
 use bytes::BytesMut;
 use quorate_wire::Error;
@@ -24,7 +23,8 @@ use crate::routing::{disk_full, fresh};
 use crate::session::abandoned::{finish, leave};
 use crate::session::checkout::{Unset, settings};
 use crate::session::fast_path::Begun;
-use crate::session::{cleanup, deferred_block, move_to_writer};
+use crate::session::interrupted::Next;
+use crate::session::{cleanup, deferred_block, interrupted, move_to_writer};
 use crate::transaction::TransactionState;
 use crate::worker::cut_off::last_word;
 use crate::worker::handle::State;
@@ -169,26 +169,19 @@ pub(crate) async fn linked(
                 return Err(End::Error(Box::new(last_word(worker, &client.handle))));
             }
             Event::ServerLost(_) | Event::Terminated(_) | Event::Cut => {
-                if let Some((after, is_terminated)) = take_back(&mut relay, group, &event) {
-                    if is_terminated && Box::pin(server_lost::is_up(worker, client, &server)).await
-                    {
-                        turn_away(worker, client, group, server_lost::dismissed(client));
-                        return Ok(After::Done);
+                return match Box::pin(interrupted::decide(&mut relay, group, &event)).await {
+                    Next::After(after) => Ok(after),
+                    Next::Fail(why) => {
+                        Box::pin(server_lost::lost(worker, client, server, why)).await
                     }
-                    return Ok(after);
-                }
-                let why = match &event {
-                    Event::ServerLost(why) | Event::Terminated(why) => why,
-                    _ => CUT,
                 };
-                return Box::pin(server_lost::lost(worker, client, server, why)).await;
             }
         }
     }
 }
 
 /// Whether a group has no lasting effect, so that it may run twice.
-fn is_repeatable(client: &Client, server: &Server, group: &Group) -> bool {
+pub(super) fn is_repeatable(client: &Client, server: &Server, group: &Group) -> bool {
     group.access == Access::Read
         || group.only == Only::Begin
         || client.options.only_reads.is_some() && server.part == Part::Replica
@@ -249,38 +242,6 @@ fn stay_linked(relay: &mut Relay<'_>, group: &Group) {
     relay.client.routing.repeats_read = false;
     relay.client.transaction = TransactionState::new(false, true);
     relay.client.handle.state.set(State::Idle);
-}
-
-/// After the loss of the server: takes the attempt back, if it had no effect. Returns how to go on,
-/// and whether an administrator may have meant to end this very request.
-#[cold]
-fn take_back(relay: &mut Relay<'_>, group: &Group, event: &Event) -> Option<(After, bool)> {
-    if relay.server.pooled && !matches!(event, Event::Cut) {
-        // Other idle connections may have died with this one, which shows only when
-        // they are used. A client that tries again would meet one after the other.
-        relay.client.account.pool(relay.server.node).retire(|_| false);
-    }
-    if relay.has_sent_nothing() {
-        relay.rewind();
-        return Some((unused(relay.server), false));
-    }
-    let on_writer = matches!(relay.server.part, Part::Writer(_));
-    // On a writer, a statement classified as a read may still have written.
-    let wrote = on_writer && relay.client.transaction.may_write();
-    if wrote
-        || !relay.client.holdback.is_active()
-        || !is_repeatable(relay.client, relay.server, group)
-    {
-        return None;
-    }
-    // A new request may have met a connection that had ended before.
-    let began = relay.client.handle.began.get();
-    let age = began.map_or(0, |began| relay.worker.micros().saturating_sub(began));
-    let is_old = Duration::from_micros(age) >= limits::DISMISSED_AFTER;
-    relay.rewind();
-    relay.client.routing.repeats_read |=
-        on_writer && repeated_read::may_have_committed(relay.client, group);
-    Some((After::Again, is_old && matches!(event, Event::Terminated(_))))
 }
 
 /// Sends a replica's answer to a fresh read once the writer shows the same commits. Otherwise takes

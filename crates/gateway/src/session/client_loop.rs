@@ -108,6 +108,7 @@ async fn transaction(
         count(&client.account.counters.repeated);
     };
     client.routing.repeats_read = false;
+    client.routing.lost_server = None;
     if asks {
         // Back to what the settings ask for, which the transaction may have changed.
         client.read_settings();

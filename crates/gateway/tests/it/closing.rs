@@ -2,11 +2,13 @@
 
 use anyhow::Result;
 use quorate_core::gateway::OnLostWork;
+use quorate_gateway::Crash;
 
 use crate::door::{Door, Mode, in_both_modes};
 use crate::raw::{Raw, Say};
 
 in_both_modes! {
+    a_read_does_not_crash_one_server_after_the_other
     a_lost_block_ends_the_connection_unless_it_is_rolled_back
     an_unknown_outcome_ends_the_connection
     a_write_that_gets_no_writer_ends_the_connection
@@ -80,5 +82,24 @@ async fn an_error_for_housekeeping_ends_any_connection(mode: Mode) -> Result<()>
     door.fail_over().await;
     raw.say(Say::new().query("DEALLOCATE s")).await?;
     assert_eq!(fatal(&mut raw).await?, "40001");
+    Ok(())
+}
+
+async fn a_read_does_not_crash_one_server_after_the_other(mode: Mode) -> Result<()> {
+    for (crash, servers, code) in [(Crash::OfProcess, 1, "57P02"), (Crash::OfServer, 2, "40001")] {
+        let door = closing(mode).await?;
+        *door.cluster.crash.lock().unwrap() = crash;
+        let mut raw = door.raw().await?;
+        let admin = door.admin().await?;
+        admin.batch_execute("BEGIN; LOCK t").await?;
+        raw.say(Say::new().query("SELECT n FROM t")).await?;
+        for attempt in 1..=servers {
+            let waiting =
+                "SELECT count(*) FROM pg_locks WHERE relation = 't'::regclass AND NOT granted";
+            door.in_server(&format!("({waiting}) = {attempt}")).await;
+            door.fail_over().await;
+        }
+        assert_eq!(fatal(&mut raw).await?, code);
+    }
     Ok(())
 }

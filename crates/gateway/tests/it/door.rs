@@ -13,9 +13,9 @@ use quorate_core::{Lsn, Moment, NodeId, Term};
 use quorate_gateway::nodes::lookups::Lookups;
 use quorate_gateway::nodes::outcome;
 use quorate_gateway::{
-    Ask, BoxFuture, BoxStream, CommitWatch, Distance, Fate, Found, Gate, Gateway, Local, Made,
-    Metrics, Port, Replica, Role, Sessions, Shortage, Tls, TlsSource, Token, Transaction, Verdict,
-    View, World, Writer,
+    Ask, BoxFuture, BoxStream, CommitWatch, Crash, Distance, Fate, Found, Gate, Gateway, Local,
+    Made, Metrics, Port, Replica, Role, Sessions, Shortage, Tls, TlsSource, Token, Transaction,
+    Verdict, View, World, Writer,
 };
 use quorate_replication::{Ceiling, Commits};
 use tokio::sync::{Semaphore, watch};
@@ -80,6 +80,8 @@ pub(crate) struct Cluster {
     pub(crate) fate: watch::Sender<Option<Fate>>,
     /// The transactions whose outcome was asked for.
     pub(crate) fates: Mutex<Vec<Transaction>>,
+    /// What nodes report about a connection that has ended.
+    pub(crate) crash: Mutex<Crash>,
     /// What the writer's postmaster and its log say about answers.
     pub(crate) verdict: watch::Sender<Verdict>,
     /// How many lookups of roles fail before one succeeds.
@@ -239,6 +241,10 @@ impl World for Town {
 
     fn fate_here(&self, _: Transaction) -> BoxFuture<'_, Option<Fate>> {
         Box::pin(async { *self.cluster.fate.borrow() })
+    }
+
+    fn crash_here(&self, _: i32) -> BoxFuture<'_, Crash> {
+        Box::pin(async { *self.cluster.crash.lock().unwrap() })
     }
 
     fn secret(&self) -> [u8; 32] {
@@ -407,6 +413,7 @@ impl Door {
             settles_ms: AtomicU64::new(0),
             fate: watch::Sender::new(None),
             fates: Mutex::default(),
+            crash: Mutex::new(Crash::None),
             verdict: watch::Sender::new(Verdict::Pass),
             replicated: watch::Sender::new(Some(true)),
             no_roles: AtomicU64::new(0),

@@ -1,11 +1,21 @@
-//! Looks up the outcome of a transaction whose COMMIT had no answer.
+//! Looks up the outcome of a transaction whose COMMIT had no answer, and why its process has ended.
 
 use quorate_agent::visible_commits::replicate_wal;
-use quorate_gateway::{Fate, Transaction};
+use quorate_gateway::{Crash, Fate, Transaction};
 
 use super::Cluster;
 
 impl Cluster {
+    pub(super) async fn crash(&self, pid: i32) -> Crash {
+        let Some(database) = &self.node.parts.database else { return Crash::OfServer };
+        let answers = quorate_postgres::await_exit_report(&database.options.socket(), pid).await;
+        match database.server.failed_processes() {
+            failed if failed.contains(&pid) => Crash::OfProcess,
+            failed if failed.is_empty() && answers => Crash::None,
+            _ => Crash::OfServer,
+        }
+    }
+
     pub(super) async fn fate_on_writer(&self, transaction: Transaction) -> Option<Fate> {
         let state = self.node.parts.consensus.state();
         let authority = &state.authority;

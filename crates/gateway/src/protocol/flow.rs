@@ -4,7 +4,7 @@
 //! passes them on at once. Each exception is a [`Wait`]. Several can apply together, and each ends
 //! by its own event.
 
-use crate::protocol::exchange::Exchange;
+use crate::protocol::exchange::{Exchange, Kind};
 
 /// Why a client's next message is not passed on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,7 +130,10 @@ impl Flow {
         let is_ours = std::mem::take(&mut exchange.seen.ours);
         if is_for_client {
             exchange.seen.answered = false;
-            self.end(Wait::PreviousGroup);
+            // Otherwise each answer would admit a further group, and a pipeline would never drain.
+            if !exchange.owed().any(|kind| matches!(kind, Kind::Sync | Kind::Query)) {
+                self.end(Wait::PreviousGroup);
+            }
         }
         let is_last = (is_for_client || is_ours) && exchange.is_quiet();
         if is_last {

@@ -360,8 +360,13 @@ impl<'a> Relay<'a> {
     #[inline]
     fn awaits_answer(&self) -> bool {
         let account = &self.client.account;
-        // An operator could otherwise never hold back a client that always sends ahead.
-        let is_held = || account.paused.get() || account.stopped.get() || self.worker.is_draining();
+        // An operator or a switchover could otherwise never hold back a client that always sends ahead.
+        let is_held = || {
+            account.paused.get()
+                || account.stopped.get()
+                || self.worker.is_draining()
+                || self.worker.holds_pinned()
+        };
         let is_serial = || self.client.holdback.is_active() || is_held();
         self.flow.awaited_answer(&self.server.exchange, is_serial).is_some()
     }

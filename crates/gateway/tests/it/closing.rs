@@ -8,6 +8,7 @@ use crate::door::{Door, Mode, in_both_modes};
 use crate::raw::{Raw, Say};
 
 in_both_modes! {
+    a_pipeline_is_held_for_a_switchover
     a_read_does_not_crash_one_server_after_the_other
     a_lost_block_ends_the_connection_unless_it_is_rolled_back
     an_unknown_outcome_ends_the_connection
@@ -100,6 +101,28 @@ async fn a_read_does_not_crash_one_server_after_the_other(mode: Mode) -> Result<
             door.fail_over().await;
         }
         assert_eq!(fatal(&mut raw).await?, code);
+    }
+    Ok(())
+}
+
+async fn a_pipeline_is_held_for_a_switchover(mode: Mode) -> Result<()> {
+    const DEPTH: usize = 3;
+    let door = closing(mode).await?;
+    let mut raw = door.raw().await?;
+    let insert = |say: Say| say.statement("INSERT INTO t SELECT 1 FROM pg_sleep(0.2)").sync();
+    raw.say((0..DEPTH).fold(Say::new(), |say, _| insert(say))).await?;
+    door.in_server("wait_event = 'PgSleep'").await;
+    door.change(|view| view.writer = None);
+    door.heard().await;
+    for _ in 0..DEPTH {
+        raw.answer().await?.ok();
+        raw.say(insert(Say::new())).await?;
+    }
+    door.states("waiting", 1).await;
+    assert_eq!(door.value("SELECT count(*) FROM t").await?, DEPTH.to_string());
+    door.fail_over().await;
+    for _ in 0..DEPTH {
+        raw.answer().await?.ok();
     }
     Ok(())
 }

@@ -16,7 +16,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use quorate_core::{Lsn, NodeId};
+use quorate_core::{Lsn, NodeId, Term};
 use quorate_wire::backend::{Report, Status};
 
 use crate::client::history::History;
@@ -36,6 +36,7 @@ use crate::protocol::holdback::Holdback;
 use crate::protocol::partial_message::PartialMessage;
 use crate::protocol::settings::{ENCODING, Settings};
 use crate::protocol::statement_names::StatementNames;
+use crate::protocol::used_names::UsedNames;
 use crate::transaction::{Pin, TransactionState};
 use crate::worker::handle::Handle;
 
@@ -94,6 +95,9 @@ pub(crate) struct RecentWork {
     pub(crate) logged_text: Option<Box<[u8]>>,
     /// The gateway must read the catalog for this client when its series of DDL ends.
     pub(crate) defined_code: bool,
+    /// The term of its last writer, and the names that it has used there.
+    pub(crate) writer: Option<Term>,
+    pub(crate) names: Option<Box<UsedNames>>,
 }
 
 /// How the present transaction came to its server.

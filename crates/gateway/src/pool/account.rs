@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use quorate_core::NodeId;
 use quorate_core::gateway::{
     Consistency, Gateway, OnLostWork, PoolMode, ReadFrom, SynchronousCommit,
 };
+use quorate_core::{NodeId, Term};
 use quorate_wire::Startup;
 use quorate_wire::backend::Report;
 use quorate_wire::sql::Shapes;
@@ -20,7 +20,7 @@ use crate::pool::connections::{Pool, SharedPools};
 use crate::pool::function_catalog::Catalog;
 use crate::pool::logins::{How, Known, Rights};
 use crate::pool::sequence_values::Habits;
-use crate::pool::server::{Reported, Server};
+use crate::pool::server::{Answer, Reported, Server};
 use crate::pool::thread_share::Share;
 use crate::pool::writer_only::WriterOnly;
 use crate::protocol::rejected_writes;
@@ -150,6 +150,8 @@ pub(crate) struct Account {
     bookmark: RefCell<Bookmark>,
     /// Shared by the thread's accounts of this database.
     writer_only: OnceCell<Rc<WriterOnly>>,
+    /// The names that reach unlogged tables, and the term whose writer has listed them.
+    pub(crate) unlogged: RefCell<(Option<Term>, Answer)>,
     /// Classified statements. The result depends on `functions`.
     pub(crate) shapes: RefCell<Shapes>,
     /// How often `functions` was queried, and which of these queries the present catalog answers.
@@ -206,6 +208,7 @@ impl Account {
             functions: RefCell::default(),
             bookmark: RefCell::default(),
             writer_only: OnceCell::new(),
+            unlogged: RefCell::default(),
             shapes: RefCell::default(),
             functions_queries: Cell::new(0),
             functions_answered: Cell::new(0),

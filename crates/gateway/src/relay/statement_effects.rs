@@ -33,6 +33,8 @@ impl Relay<'_> {
         let on_replica = self.server.part == Part::Replica;
         if on_replica {
             directives::record_requirement(self.worker, self.client, script, sql);
+        } else {
+            self.client.recent.names.get_or_insert_default().add(script, sql);
         }
         let client = &mut *self.client;
         let catalog = client.account.functions();

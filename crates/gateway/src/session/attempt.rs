@@ -90,6 +90,9 @@ pub(crate) async fn linked(
                                 tracing::info!("cannot restore a client's settings: {why}");
                                 Unset::Wrong(why).report(relay.client);
                             }
+                            Err(emptied @ Unset::Emptied) => {
+                                return Err(End::Error(Box::new(emptied.report(client))));
+                            }
                             Err(Unset::Gone(gone)) => {
                                 let why = gone.sentence();
                                 return Box::pin(server_lost::lost(worker, client, server, &why))

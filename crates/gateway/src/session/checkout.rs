@@ -21,6 +21,7 @@ use crate::protocol::settings::Settings;
 use crate::routing::acquire::acquire;
 use crate::routing::{disk_full, monotonic_reads, read_only};
 use crate::session::attempt::unused;
+use crate::session::unlogged_tables;
 use crate::worker::handle::{Handle, State};
 use crate::worker::server_connection::Acquired;
 use crate::worker::thread::Worker;
@@ -191,6 +192,11 @@ fn warn(worker: &Worker, client: &mut Client) {
 
 /// Applies the client's settings to the server connection.
 pub(crate) async fn settings(client: &mut Client, server: &mut Server) -> Result<(), Unset> {
+    if unlogged_tables::is_new_writer(client, server)
+        && !Box::pin(unlogged_tables::admit(client, server)).await?
+    {
+        return Err(Unset::Emptied);
+    }
     if client.handle.raise.replace(false) {
         raise_to_floor(client);
     }
@@ -214,6 +220,8 @@ pub(crate) enum Unset {
     Gone(Gone),
     /// A server rejects a setting that the client made before.
     Wrong(String),
+    /// It is a new writer, and the client may rely on the rows of unlogged tables.
+    Emptied,
 }
 
 impl From<Gone> for Unset {
@@ -231,6 +239,7 @@ impl Unset {
                 Report::error("57P03", "the gateway lost the server before sending the statement")
                     .hint("Nothing ran. Try again in a moment.")
             }
+            Unset::Emptied => unlogged_tables::error(),
             Unset::Wrong(why) => {
                 client.settings = Rc::clone(&client.login.settings);
                 client.read_settings();

@@ -19,14 +19,14 @@ use crate::client::{Client, LocalBlock, planned_work, transaction_times};
 use crate::limits;
 use crate::metrics::counters::add;
 use crate::net::buffered_socket::{Scratch, consume};
-use crate::pool::server::Server;
+use crate::pool::server::{Part, Server};
 use crate::protocol::exchange::whole;
 use crate::protocol::group::{Effect, Group, Messages, Only};
 use crate::protocol::prepared_statements::Statement;
 use crate::relay::to_server::put_bind;
 use crate::routing::{acquire, fresh, monotonic_reads};
 use crate::session::attempt::{link, release};
-use crate::session::checkout;
+use crate::session::{checkout, unlogged_tables};
 use crate::transaction::statements::is_plain_read;
 use crate::worker::thread::Worker;
 
@@ -76,6 +76,9 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client, group: &Grou
     let opens_block = client.block.is_deferred() && fresh::witness(client, &server).is_none();
     if opens_block || !asks.suits(client, &mut server) {
         return FastPath::GoesOn(Some(server.into()));
+    }
+    if server.part != Part::Replica {
+        asks.record_names(client);
     }
     link(client, &server);
     let passed_on = ask(worker, client, &mut server, asks).await;
@@ -127,11 +130,21 @@ impl Asks {
         (is_plain_read(&statement.script) && shared).then_some(Self::Prepared(statement))
     }
 
+    fn record_names(&self, client: &mut Client) {
+        let names = client.recent.names.get_or_insert_default();
+        match (self, &client.input.peeked.query) {
+            (Self::Prepared(statement), _) => names.add(&statement.script, &statement.text),
+            (Self::Query, Some((_, script))) => names.add(script, &client.end.stash[HEADER..]),
+            (Self::Query, None) => {}
+        }
+    }
+
     /// Whether this connection needs no preparation for the request.
     fn suits(&self, client: &Client, server: &mut Server) -> bool {
         Rc::ptr_eq(&server.applied, &client.settings)
             && client.routing.replica.late.get().is_none()
             && !server.forced
+            && !unlogged_tables::is_new_writer(client, server)
             && match self {
                 Self::Query => true,
                 Self::Prepared(statement) => {

@@ -12,4 +12,5 @@ mod interrupted;
 pub(crate) mod lost_transactions;
 pub(crate) mod move_to_writer;
 mod next_group;
+mod unlogged_tables;
 pub(crate) mod wal_client;

@@ -8,6 +8,7 @@ use crate::door::{Door, Mode, in_both_modes};
 use crate::raw::{Raw, Say};
 
 in_both_modes! {
+    users_of_unlogged_tables_end_with_their_writer
     a_pipeline_is_held_for_a_switchover
     a_read_does_not_crash_one_server_after_the_other
     a_lost_block_ends_the_connection_unless_it_is_rolled_back
@@ -124,5 +125,30 @@ async fn a_pipeline_is_held_for_a_switchover(mode: Mode) -> Result<()> {
     for _ in 0..DEPTH {
         raw.answer().await?.ok();
     }
+    Ok(())
+}
+
+async fn users_of_unlogged_tables_end_with_their_writer(mode: Mode) -> Result<()> {
+    let door = closing(mode).await?;
+    let mut bystander = after(&door, &["INSERT INTO t VALUES (1)"]).await?;
+    // The gateway does not see these definitions.
+    let admin = door.admin().await?;
+    admin
+        .batch_execute("CREATE UNLOGGED TABLE staging (n int); CREATE VIEW v AS TABLE staging")
+        .await?;
+    for sql in
+        ["INSERT INTO Staging VALUES (1)", "SELECT n FROM v", "DO 'BEGIN DELETE FROM v; END'"]
+    {
+        let mut raw = after(&door, &[sql]).await?;
+        door.fail_over().await;
+        bystander.ask("SELECT n FROM t").await?.ok();
+        raw.say(Say::new().query("SELECT n FROM t")).await?;
+        assert_eq!(fatal(&mut raw).await?, "57P01", "{sql}");
+    }
+    admin.batch_execute("CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'TABLE staging'").await?;
+    door.fail_over().await;
+    bystander.say(Say::new().query("DELETE FROM t")).await?;
+    assert_eq!(fatal(&mut bystander).await?, "57P01");
+    assert_eq!(door.value("SELECT count(*) FROM t").await?, "1");
     Ok(())
 }

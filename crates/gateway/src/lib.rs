@@ -56,6 +56,15 @@ pub use worker::clients::{ClientSnapshot, Terminated};
 pub use worker::drain::Remaining;
 pub use worker::handle::State as Activity;
 pub use world::{
-    Bound, Broken, Crash, Distance, Fate, Found, Local, Made, Replica, Role, Token, Transaction,
-    View, World, Writer,
+    Bound, Broken, Crash, Distance, Fate, Fork, Found, Local, Made, Replica, Role, Token,
+    Transaction, View, World, Writer,
 };
+
+#[cfg(feature = "sabotage")]
+use sabotage::is as is_sabotaged;
+
+/// Whether a test has switched this safety rule off, which no release allows.
+#[cfg(not(feature = "sabotage"))]
+const fn is_sabotaged(_rule: &str) -> bool {
+    false
+}

@@ -58,6 +58,8 @@ pub struct View {
     pub acknowledged: Option<Lsn>,
     /// The WAL position where each earlier term ended, oldest first.
     pub ends: Vec<(Term, Lsn)>,
+    /// The last promotion that is recorded.
+    pub fork: Option<Fork>,
     /// The last term that may lack commits which an earlier one acknowledged.
     pub last_loss: Option<Term>,
     /// The position that has all commits of earlier terms, if a switch of major versions has begun
@@ -76,6 +78,17 @@ pub struct View {
     pub broken_slots: Arc<BTreeMap<String, String>>,
     /// Logical slots that the writer has not checked for missing changes yet.
     pub unjudged_slots: Arc<BTreeSet<String>>,
+}
+
+/// Where the WAL of a term begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Fork {
+    /// The term.
+    pub term: Term,
+    /// The term whose WAL it continues, and the end of what has survived of that.
+    pub from: Token,
+    /// The first transaction ID that its writer could assign.
+    pub next_xid: u64,
 }
 
 /// When a view was made. Ignored when views are compared.
@@ -299,6 +312,11 @@ pub trait World: Send + Sync + 'static {
 
     /// A position that every commit acknowledged by the local writer so far is at or before.
     fn acknowledged(&self) -> Token;
+
+    /// How far the local standby's WAL stream has come. Cheap.
+    fn received(&self) -> Option<Token> {
+        None
+    }
 
     /// Opens a stream to [`crate::Sessions`] of another node. Has a deadline of its own, so callers
     /// need none.

@@ -16,6 +16,7 @@ use quorate_wire::{Event, Splitter};
 pub struct Ceiling {
     end: Mutex<Option<(Term, Lsn)>>,
     was_asked: AtomicBool,
+    received: Mutex<Option<(Term, Lsn)>>,
 }
 
 impl Ceiling {
@@ -23,6 +24,11 @@ impl Ceiling {
     pub fn get(&self) -> Option<(Term, Lsn)> {
         self.was_asked.store(true, Ordering::Relaxed);
         *self.lock()
+    }
+
+    /// The end of the WAL that came last from the stream, and the term in which it came.
+    pub fn received(&self) -> Option<(Term, Lsn)> {
+        *self.received.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether a read has asked for the ceiling since the last call.
@@ -61,7 +67,10 @@ impl Ceiling {
                 None => return Ok(()),
                 Some(Event::Head(part)) if part.tag == COPY_DATA => {
                     if let FromServer::XLogData { start, .. } = FromServer::parse(part.seen)? {
-                        self.raise(Lsn(start.0 + (part.len - XLOG_HEADER) as u64));
+                        let end = Lsn(start.0 + (part.len - XLOG_HEADER) as u64);
+                        self.raise(end);
+                        let received = self.lock().map(|(term, _)| (term, end));
+                        *self.received.lock().unwrap_or_else(PoisonError::into_inner) = received;
                     }
                 }
                 Some(Event::Head(_) | Event::End(_)) => {}

@@ -200,6 +200,7 @@ impl Cluster {
             silent: Self::silent(&peers),
             lost: Self::lost(&peers),
             ends: authority.ends(),
+            fork: fate::last_fork(authority),
             last_loss: authority.last_loss(),
             wal_began: authority
                 .version
@@ -392,6 +393,11 @@ impl quorate_gateway::World for Cluster {
         let quorum = self.node.parts.aggregator.quorum();
         // The farthest of the three positions, whatever level commits wait for.
         Token { term: quorum.term, lsn: quorum.write.unwrap_or_default() }
+    }
+
+    fn received(&self) -> Option<Token> {
+        let (term, lsn) = self.node.parts.database.as_ref()?.ceiling.received()?;
+        Some(Token { term, lsn })
     }
 
     fn dial(&self, node: NodeId) -> BoxFuture<'_, Result<BoxStream, String>> {

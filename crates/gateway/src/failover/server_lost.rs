@@ -226,19 +226,28 @@ async fn committed(
     server: &Server,
     block: &TransactionState,
 ) -> Outcome {
-    let (Some(xid), Part::Writer(term)) = (block.id(), server.part) else {
-        count(&client.account.counters.fates[2]);
-        return Outcome::Unknown;
-    };
-    let transaction = Transaction { xid, term, pid: server.key.pid };
-    let fate = worker.world.fate(transaction).await;
-    tracing::info!(xid, %term, ?fate, "looked up the outcome of a COMMIT whose answer was lost");
-    count(&client.account.counters.fates[fate as usize]);
-    match fate {
+    match fate(worker, client, server, block.id()).await {
         Fate::Committed => Outcome::Done(COMMITTED),
         Fate::Aborted => Outcome::Undone,
         Fate::Unknown => Outcome::Unknown,
     }
+}
+
+/// Looks up the outcome of the transaction with this ID on a lost server.
+pub(crate) async fn fate(
+    worker: &Worker,
+    client: &Client,
+    server: &Server,
+    id: Option<u64>,
+) -> Fate {
+    let (Some(xid), Part::Writer(term)) = (id, server.part) else {
+        count(&client.account.counters.fates[Fate::Unknown as usize]);
+        return Fate::Unknown;
+    };
+    let fate = worker.world.fate(Transaction { xid, term, pid: server.key.pid }).await;
+    tracing::info!(xid, %term, ?fate, "looked up the outcome of a COMMIT whose answer was lost");
+    count(&client.account.counters.fates[fate as usize]);
+    fate
 }
 
 /// Answers all open requests. After a lost BEGIN, the client's next statements must fail: they may
@@ -376,7 +385,7 @@ fn session_and_work_lost(outcome: &Outcome, why: &str, because: &str) -> Report 
         .hint(format!("Reconnect and set the session up again. {then}"))
 }
 
-fn session_lost(why: &str, because: &str, in_block: bool) -> Report {
+pub(crate) fn session_lost(why: &str, because: &str, in_block: bool) -> Report {
     let report = Report::fatal("57P01", format!("the session ended with its server: {why}"));
     let rolled_back = if in_block { " The session's transaction was rolled back." } else { "" };
     report

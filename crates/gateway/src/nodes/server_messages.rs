@@ -70,6 +70,11 @@ impl Scan {
         Ok(Stretch { len: if kept { self.start } else { self.seen }, then: Then::Read })
     }
 
+    /// Whether all bytes have passed, and end with a whole message.
+    pub(crate) fn is_between_messages(&self) -> bool {
+        self.buf.is_empty() && self.splitter.at_boundary()
+    }
+
     /// Removes bytes that are done with.
     pub(crate) fn passed(&mut self, len: usize) {
         self.buf.advance(len);

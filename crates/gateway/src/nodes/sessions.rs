@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_core::Term;
+use quorate_replication::gate::Verdict;
 use quorate_wire::CancelKey;
 use quorate_wire::frame::put;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -20,7 +21,7 @@ use crate::nodes::wal_waits;
 use crate::pool::eviction::Eviction;
 use crate::pool::fence::Fence;
 use crate::pool::server::Part;
-use crate::protocol::exchange::POSITION;
+use crate::protocol::exchange::{POSITION, PROCESS_ENDED, is_last_message};
 use crate::replication::wal_sender;
 pub use crate::stream::Ended;
 use crate::stream::{BoxFuture, Stream};
@@ -299,10 +300,21 @@ impl Relay<'_> {
         let (mut chunk, mut out) = (vec![0; limits::CHUNK], BytesMut::new());
         loop {
             // A read into `scan.buf` would first fill all its free room with zeros.
-            match from.read(&mut chunk).await {
-                Ok(n) if n > 0 => scan.buf.extend_from_slice(&chunk[..n]),
-                _ => return Ended::Server,
+            let read = match from.read(&mut chunk).await {
+                Ok(n) => &chunk[..n],
+                // The process has left a request unread. Linux reports that after the last byte.
+                Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => &[],
+                Err(_) => return Ended::Server,
+            };
+            let is_withheld = || is_last_message(read) && self.fence.check() != Verdict::Pass;
+            if !self.replica && scan.is_between_messages() && (read.is_empty() || is_withheld()) {
+                // The report shows no data, so it needs no gate.
+                let _ = send(to, &PROCESS_ENDED).await;
             }
+            if read.is_empty() {
+                return Ended::Server;
+            }
+            scan.buf.extend_from_slice(read);
             loop {
                 let stretch = match scan.advance() {
                     Ok(stretch) => stretch,

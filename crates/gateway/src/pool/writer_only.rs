@@ -22,9 +22,11 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
+use quorate_core::Term;
 use quorate_wire::frame::{HEADER, body_len};
 use tokio::time::{Instant, timeout};
 
+pub(crate) use self::names::has_time_constant;
 use self::names::{Definition, Kind, Names, Uses};
 use crate::floors::Source;
 use crate::limits;
@@ -50,16 +52,41 @@ pub(crate) struct WriterOnly {
     next_read: Cell<Option<Instant>>,
     /// Reads in a row that failed, or were outdated at their end.
     in_vain: Cell<u32>,
+    /// The names early in a term, for the blocks that its writer resumes.
+    of_writer: tokio::sync::Mutex<Option<(Term, Rc<Reach>)>>,
 }
 
 /// The names by which a query reaches such code.
-struct Reach {
+pub(crate) struct Reach {
     all: Names,
     /// Those that do not only reach the clock.
     volatile: Names,
 }
 
+impl Reach {
+    /// The kind of such code that a query with these parameter types may reach.
+    pub(crate) fn of_query(&self, text: &[u8], types: &[u8]) -> Option<Because> {
+        let kinds = [(&self.volatile, Because::VolatileCode), (&self.all, Because::Clock)];
+        kinds.into_iter().find(|(names, _)| reaches(names, text, types)).map(|(_, kind)| kind)
+    }
+}
+
 impl WriterOnly {
+    /// Reads the names from the writer of a term, once. The caller must rule out DDL in that term.
+    pub(crate) async fn of_writer(
+        &self,
+        server: &mut Server,
+        term: Term,
+    ) -> Result<Rc<Reach>, Gone> {
+        let mut known = self.of_writer.lock().await;
+        if let Some((_, reach)) = known.as_ref().filter(|(of, _)| *of == term) {
+            return Ok(Rc::clone(reach));
+        }
+        let reach = Rc::new(names(server).await?);
+        *known = Some((term, Rc::clone(&reach)));
+        Ok(reach)
+    }
+
     /// Whether the definitions after this change of the catalogs are known.
     pub(crate) fn knows(&self, change: Token) -> bool {
         self.known.borrow().as_ref().is_some_and(|(known, _)| *known == change)
@@ -74,7 +101,7 @@ impl WriterOnly {
     pub(crate) fn obstacle(&self, request: &[u8], statements: &StatementNames) -> Option<Because> {
         let known = self.known.borrow();
         let Some((_, reach)) = known.as_ref() else { return Some(Because::VolatileCode) };
-        if !is_reached(request, statements, &reach.all, names::has_time_constant) {
+        if !is_reached(request, statements, &reach.all, has_time_constant) {
             return None;
         }
         let is_volatile = is_reached(request, statements, &reach.volatile, |_| false);
@@ -109,10 +136,14 @@ fn is_reached(
             },
             _ => continue,
         };
-        if names.are_in(text) || names.has_checked_types() && has_user_type(types) {
+        if reaches(names, text, types) {
             return true;
         }
     }
+}
+
+fn reaches(names: &Names, text: &[u8], types: &[u8]) -> bool {
+    names.are_in(text) || names.has_checked_types() && has_user_type(types)
 }
 
 /// Removes the first message, and returns its tag and body.

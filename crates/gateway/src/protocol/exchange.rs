@@ -31,6 +31,7 @@ mod cuts;
 mod descriptions;
 mod owed;
 mod pipeline;
+mod process_end;
 mod request;
 mod size_limit;
 mod success;
@@ -38,6 +39,7 @@ mod whole;
 
 pub(crate) use cuts::{Cuts, SpareCuts};
 pub(crate) use descriptions::ServerDescription;
+pub(crate) use process_end::{PROCESS_ENDED, is_last_message};
 pub(crate) use request::{Kind, Undo, Whose};
 pub(crate) use whole::whole;
 
@@ -113,6 +115,8 @@ pub(crate) struct Seen {
     pub(crate) lacks_sync: bool,
     /// The server ignores a simple query of the client after a failed part of a pipeline.
     pub(crate) left_out: bool,
+    /// See [`process_end`].
+    pub(crate) process_ended: bool,
 }
 
 /// A statement that the server was told to prepare but has not confirmed, and the client's name for
@@ -384,6 +388,15 @@ impl Exchange {
     fn message(&mut self, tag: u8, seen: Option<&[u8]>, ours: bool) -> Result<bool, Error> {
         let head = self.expect.front().map(|e| e.kind);
         match tag {
+            // The client's session may outlive the process.
+            NOTICE if seen.is_some_and(process_end::is_crash_warning) => {
+                self.seen.process_ended = true;
+                return Ok(false);
+            }
+            POSITION if seen == Some(b"") => {
+                self.seen.process_ended = true;
+                return Ok(false);
+            }
             NOTICE => {
                 if let Some(Expect {
                     kind: Kind::Parse, undo: Undo::Parse { statement, .. }, ..

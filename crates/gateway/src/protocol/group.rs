@@ -102,6 +102,8 @@ pub(crate) enum Effect {
     ActsOnServer,
     /// It uses `lastval` or `currval`.
     ReadsLastValue,
+    /// It is an `INSERT`, `UPDATE`, `DELETE` or `MERGE`, perhaps after `WITH`.
+    ChangesRows,
 }
 
 /// A set of effects, which only grows.
@@ -170,6 +172,15 @@ impl Group {
         self.last == LastMessage::Sync
     }
 
+    /// Whether it is one statement that only changes rows. Such a statement cannot commit by itself.
+    pub(crate) fn is_single_write(&self) -> bool {
+        self.has(Effect::ChangesRows)
+            && self.whole
+            && self.plain
+            && self.texts == 1
+            && !(self.many || self.has(Effect::Pins) || self.has(Effect::ActsOnServer))
+    }
+
     /// Records a text that the group prepares or runs.
     pub(crate) fn add(&mut self, script: &Script, text: &[u8]) {
         self.texts += 1;
@@ -200,6 +211,10 @@ impl Group {
         }
         effects.add_if(Effect::ShowsToken, shows_token(script, text));
         effects.add_if(Effect::ReadsLastValue, script.recalls);
+        let changes_rows =
+            matches!(script.first, Verb::Insert | Verb::Update | Verb::Delete | Verb::Merge);
+        effects
+            .add_if(Effect::ChangesRows, changes_rows || script.because == Why::DataModifyingCte);
         effects.add_if(Effect::Pins, kinds::stays(script, text));
         effects.add_if(Effect::Prepares, script.leaves.has(Leaves::PREPARED));
         if script.access == Access::Write {

@@ -3,15 +3,17 @@
 //! ```text
 //!   Beginning ── the answer has begun, or is large ─────────────▶ Nothing
 //!   All ── an error for the client ─▶ AllWithError ── confirmed ─▶ Nothing
+//!   Unanswered ── the server's first byte for the client ───────▶ Nothing
+//!   UntilCommit ── too large ─▶ Rows ─▶ Tag ── ReadyForQuery ───▶ Nothing
 //! ```
 //!
-//! Each state can also be released, or taken back. Once the client has got a byte, no server may
-//! repeat the request.
+//! Each state can also be released, and most can be taken back. Once the client has got a byte, no
+//! server may repeat the request.
 
 use bytes::BytesMut;
 
 use crate::limits;
-use crate::protocol::exchange::Exchange;
+use crate::protocol::exchange::{Exchange, Kind};
 
 /// How much of an answer is held back.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -24,6 +26,15 @@ pub(crate) enum Holds {
     All,
     /// The same after such an error, which the client is to get.
     AllWithError,
+    /// Only the gateway's own answers. The request is copied as it is sent, and only the loss of the
+    /// server repeats it.
+    Unanswered,
+    /// All of a write's answer, which the server sends ahead of the commit.
+    UntilCommit,
+    /// Nothing yet of such an answer, because it is too large.
+    Rows,
+    /// Its end, which the client could take for the commit.
+    Tag,
 }
 
 /// A request that may be repeated, and its answer so far.
@@ -42,19 +53,61 @@ impl Holdback {
         self.request = request;
     }
 
-    /// Whether the request can still be repeated.
+    pub(crate) fn holds(&self) -> Holds {
+        self.holds
+    }
+
+    /// Whether the request can still be repeated, also after an error.
     pub(crate) fn is_active(&self) -> bool {
-        self.holds != Holds::Nothing
+        !matches!(self.holds, Holds::Nothing | Holds::Unanswered | Holds::Rows | Holds::Tag)
+    }
+
+    /// Whether the client's next group must wait for this answer.
+    pub(crate) fn is_exclusive(&self) -> bool {
+        !matches!(self.holds, Holds::Nothing | Holds::Unanswered)
+    }
+
+    /// Whether held bytes are free to leave.
+    pub(crate) fn has_released(&self) -> bool {
+        self.holds == Holds::Nothing && !self.answer.is_empty()
+    }
+
+    /// Adds a message to an [`Holds::Unanswered`] request. False if that would be too long.
+    pub(crate) fn copy(&mut self, message: &[u8]) -> bool {
+        let fits = self.request.len() + message.len() <= limits::REPLAY_MAX;
+        if fits {
+            self.request.extend_from_slice(message);
+        }
+        fits
+    }
+
+    pub(crate) fn request_len(&self) -> usize {
+        self.request.len()
+    }
+
+    pub(crate) fn hold_until_commit(&mut self) {
+        self.holds = Holds::UntilCommit;
+    }
+
+    /// Lets the rows of a write pass if they are too many, after what the exchange has just read.
+    #[inline]
+    pub(crate) fn limit(&mut self, exchange: &Exchange) {
+        let runs = || exchange.owed().any(|kind| kind == Kind::Execute);
+        self.holds = match self.holds {
+            Holds::UntilCommit if self.answer.len() > limits::HELD_MAX && runs() => Holds::Rows,
+            Holds::Rows if !runs() => Holds::Tag,
+            holds => holds,
+        };
     }
 
     /// Whether the server's bytes may go to the client as they come.
     pub(crate) fn is_transparent(&self) -> bool {
-        !self.is_active() && self.answer.is_empty()
+        self.holds == Holds::Nothing && self.answer.is_empty()
     }
 
     /// Whether an error must be judged before it becomes a part of the answer.
     pub(crate) fn stops_at_error(&self) -> bool {
-        matches!(self.holds, Holds::Beginning(_) | Holds::All)
+        matches!(self.holds, Holds::Beginning(_) | Holds::All | Holds::UntilCommit)
     }
 
     /// Whether an answer that must be held to its end is too large for that.
@@ -66,10 +119,18 @@ impl Holdback {
     /// Whether the answer must be released, after what the exchange has just read.
     #[inline]
     pub(crate) fn is_due(&self, exchange: &Exchange) -> bool {
-        let Holds::Beginning(most) = self.holds else { return false };
-        exchange.seen.ready
-            || exchange.seen.answered && !exchange.to_the_end
-            || self.answer.len() > most
+        let seen = &exchange.seen;
+        match self.holds {
+            Holds::Beginning(most) => {
+                seen.ready || seen.answered && !exchange.to_the_end || self.answer.len() > most
+            }
+            // Only the notices of deferred triggers make it that long, and PostgreSQL sends the tag
+            // with those, too.
+            Holds::UntilCommit | Holds::Rows | Holds::Tag => {
+                seen.ready || seen.error.is_some() || self.answer.len() > 2 * limits::HELD_MAX
+            }
+            Holds::Nothing | Holds::Unanswered | Holds::All | Holds::AllWithError => false,
+        }
     }
 
     /// Holds these bytes, or passes them to `send` behind those that were held.
@@ -79,7 +140,7 @@ impl Holdback {
         bytes: &[u8],
         mut send: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        if self.is_active() {
+        if !matches!(self.holds, Holds::Nothing | Holds::Rows) {
             self.answer.extend_from_slice(bytes);
             return Ok(());
         }

@@ -210,6 +210,13 @@ impl StatementNames {
         self.changes.is_unanswered = false;
     }
 
+    /// Records the changes of a later request on the same connection.
+    pub(crate) fn record_from_here(&mut self) {
+        self.changes.is_recording = true;
+        self.changes.named.clear();
+        self.changes.unnamed = None;
+    }
+
     /// Further changes are final, unless the server skips their messages.
     pub(crate) fn stop_recording(&mut self) {
         self.changes.is_recording = false;

@@ -9,6 +9,7 @@
 //! Only this file and `to_client.rs` read and write the two sockets. The other files change state and
 //! fill buffers, and whatever needs a wait leaves [`Relay::run`] as an [`Event`].
 
+mod continuity;
 pub(crate) mod directives;
 mod last_connection;
 mod operator_limits;
@@ -33,6 +34,7 @@ use bytes::BytesMut;
 use quorate_wire::backend::{Report, Status};
 
 use crate::client::Client;
+use crate::failover::single_write::SentWrite;
 use crate::limits;
 use crate::net::buffered_socket::{Io, Scratch, consume};
 use crate::pool::server::Server;
@@ -91,6 +93,8 @@ pub(crate) struct Relay<'a> {
     preludes: Preludes,
     quorum_wait: QuorumWait,
     usage: Usage,
+    /// Set while the first group is a single write whose answer has not ended.
+    write: Option<SentWrite>,
     /// The bytes of the first group that the fast path has already sent to the server.
     ahead: BytesMut,
     /// The parts of the next write to the client, and a buffer to join them.
@@ -116,6 +120,7 @@ impl<'a> Relay<'a> {
             preludes: Preludes::default(),
             quorum_wait: QuorumWait::new(server),
             usage: Usage::new(client),
+            write: None,
             ahead,
             cuts: SpareCuts::take(),
             room: BytesMut::new(),
@@ -176,6 +181,7 @@ impl<'a> Relay<'a> {
 
     /// From here on, the request cannot be repeated.
     pub(crate) fn stop_holding(&mut self) {
+        self.write = None;
         self.server.exchange.to_the_end = false;
         self.client.statements.stop_recording();
         self.worker.keep_spare(self.client.holdback.release());
@@ -195,6 +201,8 @@ impl<'a> Relay<'a> {
         self.server.exchange.to_the_end = false;
         let undo = self.server.exchange.abandon();
         self.undo(undo);
+        self.drop_id_queries();
+        self.client.input.peeked.query = None;
         self.client.statements.roll_back();
         // Whether the unnamed statement exists depends on the outcome of the attempt.
         self.server.unnamed = None;
@@ -332,7 +340,7 @@ impl<'a> Relay<'a> {
             Poll::Ready(Err(error)) => return Err(lost(error)),
         }
         self.server.exchange.virtual_answers(&mut self.cuts);
-        if !self.cuts.is_empty() {
+        if !self.cuts.is_empty() || self.client.holdback.has_released() {
             let sent = self.reply(cx, &[]);
             self.cuts.clear();
             sent.map_err(|_| Event::ClientLeft)?;
@@ -367,7 +375,7 @@ impl<'a> Relay<'a> {
                 || self.worker.is_draining()
                 || self.worker.holds_pinned()
         };
-        let is_serial = || self.client.holdback.is_active() || is_held();
+        let is_serial = || self.client.holdback.is_exclusive() || is_held();
         self.flow.awaited_answer(&self.server.exchange, is_serial).is_some()
     }
 

@@ -19,8 +19,8 @@ use crate::pool::server::Server;
 use crate::protocol::exchange::{Exchange, Kind, Undo};
 use crate::protocol::flow::{Flow, Wait};
 
-/// What follows a statement of the gateway. Except before `Execute` and `Error`, no unanswered
-/// request may begin or end a transaction.
+/// What follows a statement of the gateway. Except before `Execute`, `Error` and `Sync`, no
+/// unanswered request may begin or end a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Before {
     /// The client's Execute, which would open a transaction anyway.
@@ -33,6 +33,8 @@ pub(crate) enum Before {
     Messages,
     /// A statement that may commit. The server must send this answer first.
     Commit,
+    /// The Sync that commits the client's Execute. The server must send both answers first.
+    Sync,
 }
 
 impl Server {
@@ -84,21 +86,21 @@ fn run(
     before: Before,
 ) -> bool {
     let syncs = match before {
-        Before::Execute | Before::Error => false,
+        Before::Execute | Before::Error | Before::Sync => false,
         _ if exchange.is_implicit() => false,
         #[cfg(feature = "sabotage")]
         _ if crate::sabotage::is("own-statements") => false,
         Before::Query | Before::Messages | Before::Commit => !exchange.is_in_block(),
     };
-    // A simple query destroys the unnamed portal. Otherwise, that portal may be the client's.
-    let portal = if before == Before::Query { b"" } else { name };
+    // A simple query or a commit destroys the unnamed portal. Otherwise, it may be the client's.
+    let portal = if matches!(before, Before::Query | Before::Sync) { b"" } else { name };
     execute(exchange, out, name, portal);
     if syncs {
         exchange.sent(Kind::Sync, true, Undo::Nothing);
         put(out, b'S', |_| {});
         // If the statement fails, the client gets the error for its next message.
         flow.begin(Wait::Barrier);
-    } else if before == Before::Commit {
+    } else if matches!(before, Before::Commit | Before::Sync) {
         put(out, b'H', |_| {});
     }
     syncs

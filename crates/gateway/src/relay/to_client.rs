@@ -41,9 +41,14 @@ impl Relay<'_> {
         let n = match self.server.end.io.poll_read(cx, scratch) {
             Poll::Pending => return Ok(false),
             Poll::Ready(Ok(0)) => {
+                self.server.exchange.seen.process_ended |= self.server.here;
                 return Err(Event::ServerLost("the server closed the connection".into()));
             }
-            Poll::Ready(Err(error)) => return Err(Event::ServerLost(ended(&error))),
+            Poll::Ready(Err(error)) => {
+                let is_closed = error.kind() == io::ErrorKind::ConnectionReset;
+                self.server.exchange.seen.process_ended |= self.server.here && is_closed;
+                return Err(Event::ServerLost(ended(&error)));
+            }
             Poll::Ready(Ok(n)) => n,
         };
         add(&self.client.account.counters.sent, n as u64);
@@ -72,7 +77,11 @@ impl Relay<'_> {
     fn answers(&mut self, cx: &mut Context<'_>, input: &[u8]) -> Result<usize, Event> {
         // R12: asked after PostgreSQL produced the bytes, before they leave.
         if self.quorum_wait.take_cleared() < input.len() {
-            match self.server.fence.as_ref().map_or(Verdict::Pass, Fence::check) {
+            let verdict = self.server.fence.as_ref().map_or(Verdict::Pass, Fence::check);
+            if verdict != Verdict::Pass {
+                self.server.exchange.withheld(input);
+            }
+            match verdict {
                 Verdict::Pass
                     if !self.quorum_wait.is_needed(
                         self.worker,
@@ -102,6 +111,8 @@ impl Relay<'_> {
             Err(error) => return Err(Event::ServerLost(error.to_string())),
         };
         exchange.virtual_answers(&mut self.cuts);
+        exchange.seen.process_ended |= matches!(stop, Stop::Fatal(..));
+        self.end_copy(input);
         let sent = match stop {
             // The request may be repeated after this error, so nothing is released now.
             Stop::Refused(_) => self.send_or_hold(cx, input),
@@ -129,6 +140,7 @@ impl Relay<'_> {
 
     /// Sends the parts for the client, or holds them back until the answer has surely begun.
     pub(super) fn reply(&mut self, cx: &mut Context<'_>, input: &[u8]) -> io::Result<()> {
+        self.client.holdback.limit(&self.server.exchange);
         if self.client.holdback.is_due(&self.server.exchange) {
             self.stop_holding();
         }
@@ -149,6 +161,7 @@ impl Relay<'_> {
     fn settle_end(&mut self) -> bool {
         if self.server.exchange.seen.ready {
             self.usage.after_query(self.worker, self.client);
+            self.client.routing.lost_server = None;
         }
         if !self.flow.after_ready(&mut self.server.exchange) {
             return false;
@@ -241,7 +254,7 @@ impl Relay<'_> {
 
     /// Forgets the queries for the transaction's ID that are under way: they get no answer, and
     /// their prepared statement may be gone.
-    fn drop_id_queries(&mut self) {
+    pub(super) fn drop_id_queries(&mut self) {
         if self.client.transaction.drop_id_queries() {
             self.server.asks_xid = false;
         }

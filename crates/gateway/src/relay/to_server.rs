@@ -10,6 +10,7 @@ use quorate_wire::sql::Script;
 use crate::client::message_group::{self, Peeked};
 use crate::limits;
 use crate::pool::server::{Part, Unnamed};
+use crate::pool::writer_only::has_time_constant;
 use crate::protocol::commit_floor;
 use crate::protocol::dispatch::{self, Bind, Request, Session, Step};
 use crate::protocol::exchange::{Kind, Undo};
@@ -70,9 +71,11 @@ impl Relay<'_> {
             if message.tag == b'X' {
                 return Ok((end, Up::Left));
             }
+            self.watch_message();
             if let Some(up) = self.handle(&message, rest)? {
                 return Ok((at, up));
             }
+            self.copy_message(&message, rest);
             at = end;
         }
     }
@@ -305,6 +308,10 @@ impl Relay<'_> {
             return self.reject_query(&report);
         }
         self.record_effects(script, sql);
+        match message.is_whole() {
+            true => self.client.transaction.block_reads.after_query(script, sql),
+            false => self.client.transaction.block_reads.after_unknown(),
+        }
         self.server.exchange.query_statements = message.extrapolate(script.statements);
         // Only the answer shows whether an implicit transaction outlasts this query.
         if self.flow.has_bind() || self.server.exchange.is_implicit() {
@@ -327,6 +334,7 @@ impl Relay<'_> {
         let Self { worker, client, server, flow, token_reads, .. } = self;
         token_reads.before_execute(worker, client, server, flow, message.body);
         client.transaction.after_execute(flow.has_bind(), message.body.first() != Some(&0));
+        client.transaction.block_reads.after_execute(message.body);
         let frees = self.preparer.take_bound_deallocation();
         let undo = frees.map_or(Undo::Nothing, |s| self.frees(&s.script, &s.text));
         self.server.exchange.sent(Kind::Execute, false, undo);
@@ -350,6 +358,7 @@ impl Relay<'_> {
     }
 
     fn sync(&mut self, message: &Message<'_>) {
+        self.before_sync();
         self.server.exchange.sent(Kind::Sync, false, Undo::Nothing);
         self.flow.end_group();
         self.pass(message);
@@ -386,6 +395,11 @@ impl Relay<'_> {
         let Self { worker, client, server, flow, .. } = self;
         transaction_id::in_pipeline(worker, client, server, flow, script);
         self.record_effects(script, &statement.text);
+        let reads = &mut self.client.transaction.block_reads;
+        reads.after_bind(portal, script, &statement.text, &statement.types);
+        if reads.is_recording() && (!message.is_whole() || has_time_constant(values)) {
+            reads.tie_by("block-clock");
+        }
         self.token_reads.after_bind(portal, &statement);
         if script.configures && !message.is_whole() {
             self.quorum_wait.may_be(Lowered::InTransaction);

@@ -88,6 +88,11 @@ pub(crate) fn in_pipeline(
     is_due
 }
 
+/// Queries the ID between a write outside of a block and its Sync.
+pub(crate) fn before_sync(client: &mut Client, server: &mut Server, flow: &mut Flow) {
+    query_id(client, server, flow, IdQuery::BeforeSync);
+}
+
 fn may_query_id(worker: &Worker, server: &Server) -> bool {
     server.exchange.status == Status::InTransaction
         && server.exchange.is_in_block()
@@ -102,6 +107,7 @@ fn query_id(client: &mut Client, server: &mut Server, flow: &mut Flow, query: Id
         IdQuery::WithNext => Before::Query,
         IdQuery::WithGroup => Before::Messages,
         IdQuery::InPipeline => Before::Commit,
+        IdQuery::BeforeSync => Before::Sync,
         IdQuery::Alone | IdQuery::Behind => return server.call_own(FUNCTION, flow),
     };
     // Code that the gateway has not read may have deallocated the query.

@@ -55,6 +55,7 @@ pub(crate) async fn linked(
     };
     let pipelining = begin(worker, client, &mut server, group, holds);
     let mut relay = Relay::new(client, &mut server, worker, pipelining, ahead);
+    relay.watch_first(group);
     loop {
         let event = relay.run().await;
         match event {
@@ -123,6 +124,11 @@ pub(crate) async fn linked(
                      client once a commit quorum holds the commit"
                 );
                 if !worker.world.settled().await {
+                    if matches!(relay.client.holdback.holds(), Holds::UntilCommit | Holds::Tag) {
+                        // The write's ID decides whether its answer may leave.
+                        relay.server.control.cut();
+                        continue;
+                    }
                     return Box::pin(server_lost::lost(worker, client, server, CUT)).await;
                 }
                 let stash = &mut relay.server.end.stash;
@@ -174,6 +180,14 @@ pub(crate) async fn linked(
             Event::ServerLost(_) | Event::Terminated(_) | Event::Cut => {
                 return match Box::pin(interrupted::decide(&mut relay, group, &event)).await {
                     Next::After(after) => Ok(after),
+                    Next::Cut => Err(End::Cut),
+                    Next::Resume(next) => {
+                        drop(server);
+                        link(client, &next);
+                        let rest = Group { whole: false, ..*group };
+                        Box::pin(linked(worker, client, next.into(), &rest, limits::RETRIES_MAX))
+                            .await
+                    }
                     Next::Fail(why) => {
                         Box::pin(server_lost::lost(worker, client, server, why)).await
                     }

@@ -1,12 +1,16 @@
 //! Finds out whether a client's work can go on after the loss of its server connection.
 
+mod block;
+mod next_writer;
+mod write;
+
 use std::time::Duration;
 
 use crate::client::outcome::After;
 use crate::failover::no_server::turn_away;
 use crate::failover::{crash, repeated_read, server_lost};
 use crate::limits;
-use crate::pool::server::Part;
+use crate::pool::server::{Part, Server};
 use crate::protocol::group::Group;
 use crate::relay::{Event, Relay};
 use crate::session::attempt::{CUT, is_repeatable, unused};
@@ -15,6 +19,10 @@ use crate::world::Crash;
 /// What follows the loss.
 pub(super) enum Next<'a> {
     After(After),
+    /// The client's block is open again on this connection.
+    Resume(Box<Server>),
+    /// The client may have half a message, so it can get no error.
+    Cut,
     /// The work ends for this reason, and [`server_lost::lost`] reports its outcome.
     Fail(&'a str),
 }
@@ -26,7 +34,7 @@ pub(super) async fn decide<'a>(relay: &mut Relay<'_>, group: &Group, event: &'a 
         // A client that tries again would meet one after the other.
         relay.client.account.pool(relay.server.node).retire(|_| false);
     }
-    if relay.has_sent_nothing() {
+    if relay.has_sent_nothing() && !relay.client.transaction.block_reads.is_recording() {
         relay.rewind();
         return Next::After(unused(relay.server));
     }
@@ -53,6 +61,18 @@ pub(super) async fn decide<'a>(relay: &mut Relay<'_>, group: &Group, event: &'a 
             return Next::After(After::Done);
         }
         return Next::After(After::Again);
+    }
+    // The client's cancel request may have been lost with the server.
+    let control = &relay.server.control;
+    let may_repeat = may_repeat && control.cancels.get() == 0 && !control.cancel_lost.get();
+    if let Some(known) = relay.lost_write(group) {
+        return write::resolve(relay, group, known, may_repeat, why).await;
+    }
+    if may_repeat && let Some(next) = block::resume(relay, group).await {
+        return next;
+    }
+    if relay.client.final_error.is_some() {
+        return Next::After(After::Done);
     }
     Next::Fail(why)
 }

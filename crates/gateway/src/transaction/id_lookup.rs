@@ -20,6 +20,8 @@ pub(crate) enum IdQuery {
     WithGroup,
     /// Before the client's next message, and answered before that is executed.
     InPipeline,
+    /// Between a write outside of a block and the Sync that commits it.
+    BeforeSync,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -13,6 +13,7 @@
 //! the table of `tests.rs`.
 
 mod abort;
+pub(crate) mod block_reads;
 pub(crate) mod definitions;
 mod effects;
 pub(crate) mod function_settings;
@@ -31,6 +32,7 @@ use std::collections::BTreeSet;
 use quorate_wire::sql::{Access, Functions, Script, Verb};
 
 pub(crate) use self::abort::Abort;
+use self::block_reads::BlockReads;
 use self::definitions::Changes;
 pub(crate) use self::effects::Residue;
 use self::effects::{Discard, Effects};
@@ -55,6 +57,7 @@ pub(crate) struct TransactionState {
     effects: Effects,
     replica: OnReplica,
     pub(crate) abort: Abort,
+    pub(crate) block_reads: BlockReads,
 }
 
 /// What a transaction does with stored data.
@@ -167,6 +170,7 @@ impl TransactionState {
     /// The state after the recorded statements of this transaction were repeated on the writer.
     pub(crate) fn repeated(&self) -> Self {
         let mut state = Self { progress: Progress::after_begin(), ..Self::default() };
+        state.block_reads.after_unknown();
         state.data.keeps_sight = self.data.keeps_sight;
         state.effects.settings = self.effects.settings.clone();
         state.effects.changes_texts = self.effects.changes_texts;
@@ -176,6 +180,7 @@ impl TransactionState {
     /// Records that the gateway has sent the client's earlier `BEGIN`.
     pub(crate) fn after_deferred_begin(&mut self) {
         self.progress = Progress::after_begin();
+        self.block_reads.after_unknown();
     }
 
     /// Records a statement that is sent.
@@ -191,6 +196,7 @@ impl TransactionState {
             self.id.after_statement();
         }
         if context.on_replica {
+            self.block_reads.after_unknown();
             self.replica.recording.add(script, sql);
             self.replica.is_unchecked |= ends_and_begins(script);
         }
@@ -281,6 +287,7 @@ impl TransactionState {
 
     /// Records a statement whose text is unknown: it may write, or end the transaction.
     pub(crate) fn after_unknown(&mut self) {
+        self.block_reads.after_unknown();
         self.after_write(true);
         self.data.is_none = false;
         self.progress.sends(Some(Ending::Other));
@@ -288,6 +295,7 @@ impl TransactionState {
 
     /// Records a function call of the protocol, which may do anything but end a block.
     pub(crate) fn after_function_call(&mut self) {
+        self.block_reads.after_unknown();
         self.after_write(true);
         self.data.is_none = false;
         self.progress.sends(None);
@@ -319,6 +327,7 @@ impl TransactionState {
     /// Records that the client got an error.
     pub(crate) fn after_error(&mut self) {
         self.progress.fails();
+        self.block_reads.after_unknown();
     }
 
     /// Records that the server has executed `DISCARD ALL`.
@@ -338,6 +347,11 @@ impl TransactionState {
 impl TransactionState {
     pub(crate) fn id(&self) -> Option<u64> {
         self.id.known()
+    }
+
+    /// Whether the server has reported, after the last statement, that there is no ID.
+    pub(crate) fn has_null_id(&self) -> bool {
+        self.id.found_none()
     }
 
     /// Whether a query for the ID should follow the statements sent so far.

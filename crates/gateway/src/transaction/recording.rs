@@ -69,7 +69,7 @@ fn is_read(script: &Script) -> bool {
 }
 
 /// Whether a statement has the same effect when it is repeated.
-fn is_repeatable(verb: Verb) -> bool {
+pub(super) fn is_repeatable(verb: Verb) -> bool {
     matches!(
         verb,
         Verb::Begin(_)

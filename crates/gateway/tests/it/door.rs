@@ -82,6 +82,8 @@ pub(crate) struct Cluster {
     pub(crate) fates: Mutex<Vec<Transaction>>,
     /// What nodes report about a connection that has ended.
     pub(crate) crash: Mutex<Crash>,
+    /// How far the WAL stream to the gateway's node has come.
+    pub(crate) received: Mutex<Option<Token>>,
     /// What the writer's postmaster and its log say about answers.
     pub(crate) verdict: watch::Sender<Verdict>,
     /// How many lookups of roles fail before one succeeds.
@@ -245,6 +247,10 @@ impl World for Town {
 
     fn crash_here(&self, _: i32) -> BoxFuture<'_, Crash> {
         Box::pin(async { *self.cluster.crash.lock().unwrap() })
+    }
+
+    fn received(&self) -> Option<Token> {
+        *self.cluster.received.lock().unwrap()
     }
 
     fn secret(&self) -> [u8; 32] {
@@ -413,6 +419,7 @@ impl Door {
             settles_ms: AtomicU64::new(0),
             fate: watch::Sender::new(None),
             fates: Mutex::default(),
+            received: Mutex::default(),
             crash: Mutex::new(Crash::None),
             verdict: watch::Sender::new(Verdict::Pass),
             replicated: watch::Sender::new(Some(true)),

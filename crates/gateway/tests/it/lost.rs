@@ -49,6 +49,7 @@ async fn final_messages_of_a_dying_server_acknowledge_nothing(mode: Mode) -> Res
         let mut raw = door.raw().await?;
         let create = "SET synchronous_commit = local; CREATE TABLE t(i int)";
         door.admin().await?.batch_execute(create).await?;
+        door.cluster.fate.send_replace(Some(Fate::Unknown));
         let groups = if first.is_empty() { 1 } else { 2 };
         raw.say(first.statement("INSERT INTO t VALUES (1)").sync()).await?;
         door.in_server("wait_event = 'SyncRep'").await;

@@ -4,6 +4,7 @@
 
 mod blocks;
 mod bounds;
+mod carried_over;
 mod closing;
 mod code;
 mod console;

@@ -1,7 +1,8 @@
 //! Looks up the outcome of a transaction whose COMMIT had no answer, and why its process has ended.
 
 use quorate_agent::visible_commits::replicate_wal;
-use quorate_gateway::{Crash, Fate, Transaction};
+use quorate_core::authority::Authority;
+use quorate_gateway::{Crash, Fate, Fork, Token, Transaction};
 
 use super::Cluster;
 
@@ -50,4 +51,12 @@ impl Cluster {
             _ => Some(Fate::Unknown),
         }
     }
+}
+
+/// Unlike [`Authority::ends`], this never falls back to the position at the election.
+pub(super) fn last_fork(authority: &Authority) -> Option<Fork> {
+    authority.reigns.iter().rev().find_map(|reign| {
+        let from = Token { term: reign.elected_at.wal_term, lsn: reign.fork? };
+        Some(Fork { term: reign.term, from, next_xid: reign.next_xid? })
+    })
 }

@@ -47,7 +47,8 @@ WITH routine AS MATERIALIZED (
     ':funcid ' || oid || ' ' ~ :writing OR ':funcid ' || oid || ' ' ~ :recalling END
   UNION SELECT 'n', relname, '!', NULL FROM pg_class WHERE relkind = 'S' AND relpersistence <> 't'
   UNION SELECT kind, name, '!', NULL FROM object
-  WHERE CASE WHEN tree <> '' THEN tree ~ :writing OR tree ~ :recalling END
+  WHERE CASE WHEN tree <> '' THEN
+        tree ~ :writing OR tree ~ :recalling OR strpos(tree, ':hasForUpdate true') > 0 END
   UNION SELECT 'f', proname, 'c', NULL FROM clock
   -- The first nine kinds of SQLValueFunction are CURRENT_DATE to LOCALTIMESTAMP(n).
   UNION SELECT kind, name, 'c', NULL FROM object WHERE CASE WHEN tree <> '' THEN tree ~

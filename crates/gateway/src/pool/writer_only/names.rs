@@ -59,7 +59,7 @@ pub(super) fn clock_words() -> impl Iterator<Item = Definition<'static>> {
 }
 
 /// Whether the values of a Bind message may have a word for the present time.
-pub(super) fn has_time_constant(values: &[u8]) -> bool {
+pub(crate) fn has_time_constant(values: &[u8]) -> bool {
     any_mention(values, |word, _| TIME_CONSTANTS.contains(&word))
 }
 

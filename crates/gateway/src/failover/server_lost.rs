@@ -12,7 +12,7 @@ use crate::client::local_answers::ready;
 use crate::client::outcome::{After, End};
 use crate::client::{Client, Lost, sequences};
 use crate::failover::{closing, crash, repeated_read};
-use crate::metrics::counters::count;
+use crate::metrics::counters::{add, count};
 use crate::pool::server::{Part, Server};
 use crate::protocol::exchange::{Kind, Undo};
 use crate::routing::monotonic_reads;
@@ -87,6 +87,7 @@ pub(crate) async fn lost(
     }
     client.input.partial.abandon();
     if server.exchange.is_inside() {
+        count(&client.account.counters.failed_unknown);
         return Err(End::Cut);
     }
     let is_implicit = server.exchange.is_implicit() && !progress.leaves_block_open();
@@ -103,6 +104,7 @@ pub(crate) async fn lost(
     // Outside of a block, a client that has only prepared statements loses nothing.
     let has_only_prepared = progress.is_idle() && awaits_nothing(client, &server);
     if !server.exchange.owes_client() && !is_implicit || has_only_prepared {
+        add(&client.account.counters.failed_rolled_back, in_block.into());
         return match (pinned, in_block) {
             (Some(because), _) => Err(End::Error(Box::new(session_lost(why, because, in_block)))),
             (None, false) if sets || block.has_residue() => {
@@ -132,6 +134,7 @@ pub(crate) async fn lost(
         answer_as_done(client, &owed, b"", status);
         if open {
             client.block.lose(Lost::Unreported(undone(why)));
+            count(&client.account.counters.failed_rolled_back);
         }
         return Ok(After::Done);
     }
@@ -144,6 +147,10 @@ pub(crate) async fn lost(
     };
     let stays = pinned.or(leaves.then_some(made));
     let is_answered = matches!(outcome, Outcome::Done(_)) && is_single_statement(&owed);
+    match is_answered {
+        true => count(&client.account.counters.carried_blocks),
+        false => client.account.counters.failed(outcome.error(why).code),
+    }
     let must_close =
         client.account.spec().closes_on_loss || in_block && progress.has_housekeeping();
     if !is_answered && (must_close || stays.is_some()) {

@@ -23,6 +23,15 @@ pub(crate) struct Counters {
     pub(crate) expired: Cell<u64>,
     /// COMMITs whose answer was lost: found committed, found rolled back, unknown.
     pub(crate) fates: [Cell<u64>; 3],
+    /// Work that has outlived its server connection.
+    pub(crate) carried_reads: Cell<u64>,
+    pub(crate) carried_blocks: Cell<u64>,
+    pub(crate) carried_writes: Cell<u64>,
+    /// Work that has not, by what its client is to learn.
+    pub(crate) failed_rolled_back: Cell<u64>,
+    pub(crate) failed_unknown: Cell<u64>,
+    pub(crate) failed_crash: Cell<u64>,
+    pub(crate) failed_unlogged: Cell<u64>,
     /// Transactions that the writer answered, by the reason for choosing it.
     pub(crate) to_writer: [Cell<u64>; Because::ALL.len()],
     /// Server connections that were opened.
@@ -56,8 +65,17 @@ impl Counters {
         }
     }
 
+    /// Counts work that has ended with its server connection, by its SQLSTATE.
+    pub(crate) fn failed(&self, code: &str) {
+        count(match code {
+            "40001" => &self.failed_rolled_back,
+            "57P02" => &self.failed_crash,
+            _ => &self.failed_unknown,
+        });
+    }
+
     /// All counters by name, except those by reason.
-    pub(crate) fn named(&self) -> [(&'static str, u64); 15] {
+    pub(crate) fn named(&self) -> [(&'static str, u64); 22] {
         [
             ("transactions", self.transactions.get()),
             ("on_replicas", self.on_replicas.get()),
@@ -67,6 +85,13 @@ impl Counters {
             ("commits_found_done", self.fates[0].get()),
             ("commits_found_undone", self.fates[1].get()),
             ("commits_unknown", self.fates[2].get()),
+            ("carried_reads", self.carried_reads.get()),
+            ("carried_blocks", self.carried_blocks.get()),
+            ("carried_writes", self.carried_writes.get()),
+            ("failed_rolled_back", self.failed_rolled_back.get()),
+            ("failed_unknown", self.failed_unknown.get()),
+            ("failed_crash", self.failed_crash.get()),
+            ("failed_unlogged", self.failed_unlogged.get()),
             ("opened", self.opened.get()),
             ("logins", self.logins.get()),
             ("slow", self.slow.get()),

@@ -10,6 +10,7 @@ use crate::client::outcome::After;
 use crate::failover::no_server::turn_away;
 use crate::failover::{crash, repeated_read, server_lost};
 use crate::limits;
+use crate::metrics::counters::count;
 use crate::pool::server::{Part, Server};
 use crate::protocol::group::Group;
 use crate::relay::{Event, Relay};
@@ -60,6 +61,12 @@ pub(super) async fn decide<'a>(relay: &mut Relay<'_>, group: &Group, event: &'a 
             turn_away(worker, client, group, server_lost::dismissed(client));
             return Next::After(After::Done);
         }
+        let counters = &client.account.counters;
+        count(if group.block.stays_open {
+            &counters.carried_blocks
+        } else {
+            &counters.carried_reads
+        });
         return Next::After(After::Again);
     }
     // The client's cancel request may have been lost with the server.
@@ -69,6 +76,7 @@ pub(super) async fn decide<'a>(relay: &mut Relay<'_>, group: &Group, event: &'a 
         return write::resolve(relay, group, known, may_repeat, why).await;
     }
     if may_repeat && let Some(next) = block::resume(relay, group).await {
+        count(&relay.client.account.counters.carried_blocks);
         return next;
     }
     if relay.client.final_error.is_some() {

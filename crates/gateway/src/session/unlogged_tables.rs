@@ -6,6 +6,7 @@
 use quorate_wire::backend::Report;
 
 use crate::client::Client;
+use crate::metrics::counters::count;
 use crate::pool::server::{Gone, Part, Server};
 
 const NAMES: &[u8] = include_bytes!("unlogged_tables.sql");
@@ -31,6 +32,7 @@ pub(super) async fn admit(client: &mut Client, server: &mut Server) -> Result<bo
         let (_, names) = &*account.unlogged.borrow();
         if (0..names.rows.len()).any(|row| used.may_have(names.column(row, 0).unwrap_or_default()))
         {
+            count(&account.counters.failed_unlogged);
             return Ok(false);
         }
     }

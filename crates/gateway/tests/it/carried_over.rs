@@ -182,6 +182,9 @@ async fn a_write_is_answered_by_its_id(mode: Mode) -> Result<()> {
         assert_eq!(raw.answer().await?.tags, tags, "{fate:?}");
         assert_eq!(raw.value(COUNT).await?, rows);
     }
+    let accounts = door.metrics().await.accounts;
+    let sum = |name| accounts.iter().map(|it| it.counters[name]).sum::<u64>();
+    assert_eq!(["carried_writes", "failed_unknown", "failed_rolled_back"].map(sum), [2, 1, 0]);
     Ok(())
 }
 

@@ -263,6 +263,21 @@ impl History {
         m
     }
 
+    /// The requests that were under way in the middle of the longest pause of writes and succeeded, and
+    /// all requests that failed.
+    pub(super) fn carried_and_failed(&self) -> (usize, usize) {
+        let acknowledged = self.entries.iter().filter(|e| e.is_acknowledged());
+        let mut times: Vec<Duration> = acknowledged.map(|e| e.ended).collect();
+        times.sort_unstable();
+        let pause = times.windows(2).max_by_key(|w| w[1].saturating_sub(w[0]));
+        let middle = pause.map(|w| (w[0] + w[1]) / 2);
+        let spans = |e: &Entry| middle.is_some_and(|at| (e.began..e.ended).contains(&at));
+        let requests =
+            || self.entries.iter().filter(|e| !matches!(e.attempt, Attempt::LoginFailed));
+        let carried = requests().filter(|e| spans(e) && !e.is_error()).count();
+        (carried, requests().filter(|e| e.is_error()).count())
+    }
+
     /// Acknowledged writes and errors in each [`COLUMN`] of time.
     pub(super) fn rate(&self) -> Vec<Column> {
         let column = |at: Duration| (at.as_millis() / COLUMN.as_millis()) as usize;

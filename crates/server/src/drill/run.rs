@@ -418,6 +418,12 @@ impl Run {
             return (Measures::default(), Vec::new(), Vec::new());
         };
         let history = canary.stop().await;
+        if self.node.parts.consensus.state().authority.term > self.term {
+            let (carried, failed) = history.carried_and_failed();
+            let text =
+                format!("requests carried over to the next writer: {carried}; failed: {failed}");
+            self.note(&text, false);
+        }
         let rows = match canary::rows(credentials).await {
             Ok(rows) => rows,
             Err(error) => {

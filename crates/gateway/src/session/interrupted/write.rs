@@ -9,6 +9,7 @@ use crate::client::{Client, sequences};
 use crate::failover::no_server::turn_away;
 use crate::failover::server_lost;
 use crate::failover::single_write::{self, Evidence, SentWrite, Verdict};
+use crate::metrics::counters::count;
 use crate::pool::server::Part;
 use crate::protocol::group::Group;
 use crate::protocol::holdback::Holds;
@@ -46,6 +47,7 @@ pub(super) async fn resolve(
         client.history.wrote_unreported();
     }
     if outcome == Outcome::Committed && !relay.server.exchange.is_inside() {
+        count(&client.account.counters.carried_writes);
         relay.stop_holding();
         answer(relay.client, why);
         return Next::After(After::Done);
@@ -57,10 +59,14 @@ pub(super) async fn resolve(
     let may_repeat = may_repeat && is_whole && !loses_session && !client.end.io.is_left();
     relay.rewind();
     let report = match outcome {
-        Outcome::Repeatable if may_repeat => return Next::After(After::Again),
+        Outcome::Repeatable if may_repeat => {
+            count(&relay.client.account.counters.carried_writes);
+            return Next::After(After::Again);
+        }
         Outcome::Repeatable | Outcome::RolledBack => server_lost::undone(why),
         Outcome::Committed | Outcome::Unknown => server_lost::unknown(why),
     };
+    relay.client.account.counters.failed(report.code);
     if !is_whole {
         return Next::Cut;
     }

@@ -384,6 +384,11 @@ pub const FEATURES: &[Feature] = &[
     },
     Feature {
         format: LOST_WORK_FORMAT,
+        name: "`attested.unlogged`",
+        is_used: |change| documents(change).iter().any(|d| d.attested.contains_key("unlogged")),
+    },
+    Feature {
+        format: LOST_WORK_FORMAT,
         name: "`on_lost_work` in the settings of pools",
         is_used: |change| {
             documents(change).iter().any(|d| {

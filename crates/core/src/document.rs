@@ -146,7 +146,7 @@ impl Default for NodeSpec {
 }
 
 /// Facts that an operator can confirm in `attested`, because no program can check them.
-pub const ATTESTABLE: [&str; 7] = [
+pub const ATTESTABLE: [&str; 8] = [
     "backups",
     "clocks",
     "disaster-drill",
@@ -154,6 +154,7 @@ pub const ATTESTABLE: [&str; 7] = [
     "reconnect",
     "region-conflicts",
     "schema-changes",
+    "unlogged",
 ];
 
 /// A replica's weight unless it has its own. At `fresh`, the writer has it, too.

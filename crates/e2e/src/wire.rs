@@ -15,9 +15,12 @@ use crate::limits;
 use crate::workload::Login;
 
 mod dial;
+mod ending;
 
 pub use dial::Address;
 use dial::{Duplex, connect};
+use ending::Unfinished;
+pub use ending::{even_if_fatal, fatal, is_timeout, last_answer};
 
 /// Protocol 3.0.
 const VERSION: u32 = 196_608;
@@ -297,7 +300,7 @@ impl Session {
     pub fn until(&mut self, tags: &[char]) -> Result<Answer> {
         let mut answer = Answer::default();
         loop {
-            let (tag, body) = self.message().with_context(|| format!("after {answer}"))?;
+            let (tag, body) = self.message().with_context(|| Unfinished(answer.clone()))?;
             self.note(tag, &body, &mut answer)?;
             if tags.contains(&tag) {
                 return Ok(answer);

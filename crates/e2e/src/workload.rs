@@ -344,15 +344,16 @@ async fn write(
     (Attempt { id, client, gateway: gateway.name.clone(), begun, ended, outcome }, keep)
 }
 
-/// The outcome of a write that got this error. Only an ERROR of the statement itself proves that it
-/// was rolled back. A lost session or a shutdown (classes 08 and 57) leaves the outcome open.
+/// The outcome of a write that got this error. Only `40001` or an ERROR of the statement itself
+/// proves that it was rolled back. A lost session or a shutdown (classes 08 and 57) leaves the
+/// outcome open.
 fn told(error: &tokio_postgres::Error) -> Outcome {
     let Some(db) = error.as_db_error() else {
         return Outcome::Unknown(format!("{error:#}"));
     };
     let code = db.code().code();
     let words = format!("{code} {}", db.message());
-    let open = db.parsed_severity() != Some(Severity::Error)
+    let open = db.parsed_severity() != Some(Severity::Error) && code != "40001"
         || code.starts_with("08")
         || code.starts_with("57");
     if open { Outcome::Unknown(words) } else { Outcome::Refused(words) }

@@ -29,12 +29,6 @@ DIFFERENT = {
         r"test_prepared(_async)?\.py::test_(params_types|evict_lru|different_types|untyped_json)",
         r"test_pipeline(_async)?\.py::test_(prepared|auto_prepare)",
     ],
-    "ends its own server process and wants to lose its connection, which the gateway keeps": [
-        r"test_connection(_async)?\.py::test_(broken|broken_connection)(\[|$)",
-        r"test_connection(_async)?\.py::test_right_exception_on_server_disconnect",
-        r"test_context_inerror_rollback_no_clobber",
-        r"pq/test_pgconn\.py::test_reset(_async)?$",
-    ],
     "is a race in psycopg, lost now and then with the server itself too": [
         r"test_pipeline(_async)?\.py::test_errors_raised_on_commit",
     ],

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use quorate_history::{Moment, Outcome, Process, Server};
 
 use crate::random::Random;
-use crate::wire::{Answer, Mode, Session};
+use crate::wire::{Answer, Mode, Session, last_answer};
 use crate::workload::{Gateway, Login};
 use crate::{Cluster, limits};
 
@@ -163,7 +163,11 @@ impl Client {
             Ok(answer) => answer,
             Err(error) => {
                 self.leave();
-                return Effect::Open(format!("{error:#}"));
+                // An error that ends the connection must be as true as any other.
+                match last_answer(&error) {
+                    Some(answer) => answer,
+                    None => return Effect::Open(format!("{error:#}")),
+                }
             }
         };
         match answer.error() {

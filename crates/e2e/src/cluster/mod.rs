@@ -222,6 +222,12 @@ impl Cluster {
         }
     }
 
+    /// Lets all pools report lost work by an error, and keep the connection.
+    pub fn keep_connections(&self) -> Result<()> {
+        let set = ["config", "set", "gateway.pool.on_lost_work", "error"];
+        self.command_until_done(&self.wait_writer()?, &set).map(drop)
+    }
+
     /// Where the cluster's files are.
     pub fn dir(&self) -> &Path {
         &self.dir

@@ -1,10 +1,8 @@
 //! Sends steps over a connection, and assigns each answer to its message.
 
-use std::io::ErrorKind;
-
 use super::sequence::{Message, Step};
 use super::transcript::{Broken, Exchange, Phase};
-use crate::wire::{Answer, Said, Session};
+use crate::wire::{Answer, Said, Session, is_timeout};
 
 /// The tags of all messages that belong to an answer.
 const TAGS: [char; 17] =
@@ -115,8 +113,5 @@ fn completes(message: &Message, said: &Said) -> Option<bool> {
 }
 
 fn cause(error: &anyhow::Error) -> Broken {
-    match error.downcast_ref::<std::io::Error>().map(std::io::Error::kind) {
-        Some(ErrorKind::WouldBlock | ErrorKind::TimedOut) => Broken::TimedOut,
-        _ => Broken::Closed,
-    }
+    if is_timeout(error) { Broken::TimedOut } else { Broken::Closed }
 }

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use quorate_e2e::wire::{Session, framed, text};
+use quorate_e2e::wire::{Session, even_if_fatal, framed, text};
 use quorate_e2e::{Cluster, limits, local, process};
 use rustix::process::Signal;
 
@@ -56,9 +56,10 @@ fn no_answer_relies_on_wal_that_only_the_writer_has() -> Result<()> {
         CREATE PROCEDURE put(id int) LANGUAGE plpgsql AS \
         $$BEGIN INSERT INTO orders VALUES (id); COMMIT; END$$";
     client.simple(schema)?.ok()?;
-    client.simple("SET client_min_messages = error")?.ok()?;
     let ways = [(0, "pg_cancel_backend"), (0, "pg_terminate_backend"), (1000, "abs")];
     for (id, (timeout_ms, signal)) in ways.into_iter().enumerate() {
+        let mut client = session(&cluster, &writer)?;
+        client.simple("SET client_min_messages = error")?.ok()?;
         client.simple(&format!("SET statement_timeout = {timeout_ms}"))?.ok()?;
         let end_wait = || {
             client.send_bytes(&framed(b'Q', &text(&format!("CALL put({id})"))))?;
@@ -72,7 +73,7 @@ fn no_answer_relies_on_wal_that_only_the_writer_has() -> Result<()> {
         };
         let retry = format!("INSERT INTO orders VALUES ({id}) ON CONFLICT DO NOTHING");
         waits_for_standbys(&cluster, end_wait, &retry)?;
-        client.answer()?;
+        even_if_fatal(client.answer())?;
     }
     // Only this open transaction has logged the next 32 values.
     let draw = || client.simple("BEGIN; SELECT nextval('invoices')")?.ok().map(drop);

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_e2e::cable::Affected;
-use quorate_e2e::wire::{Mode, Session, bind, parse, run, sync};
+use quorate_e2e::wire::{Mode, Session, bind, even_if_fatal, fatal, parse, run, sync};
 use quorate_e2e::workload::{Gateway, Login, sql_through};
 use quorate_e2e::{Cluster, Scenario, limits, local, postgres, process};
 use rustix::process::Signal;
@@ -155,6 +155,8 @@ fn a_failover_under_pgbench_costs_the_transactions_under_way_and_no_more() -> Re
          with 40001, and no acknowledged one is lost",
     );
     let cluster = Cluster::of(3).start()?;
+    // pgbench never reconnects.
+    cluster.keep_connections()?;
     let first = cluster.wait_healthy()?.writer.unwrap_or_default();
     let gateways = cluster.gateways(&[&first, &cluster.others(&first)[0]]);
     Bench::start(&cluster, &gateways[0], &["-i", "-s", "2", "-q"])?.end()?;
@@ -408,7 +410,7 @@ fn an_answer_of_a_dying_server_acknowledges_nothing() -> Result<()> {
     let scenario = Scenario::new(
         "a statement of the extended protocol waits for copies of its commit when its server is \
          stopped: the server then sends the answers that it held back, and the client must not \
-         take them for an acknowledgement",
+         take them for an acknowledgement. Only the next writer can give one",
     );
     let mut cluster = Cluster::of(3).start()?;
     let writer = cluster.wait_healthy()?.writer.unwrap_or_default();
@@ -430,16 +432,18 @@ fn an_answer_of_a_dying_server_acknowledges_nothing() -> Result<()> {
         (local::one(&home.socket_dir(), waiting).ok()? == "2").then_some(())
     })?;
     process::signal(process::postmaster(&home.data_dir())?, Signal::QUIT);
-    for (session, door) in sessions.iter_mut().zip(&doors) {
-        let answer = session.answer();
+    let mut acknowledged = Vec::new();
+    for (id, (session, door)) in sessions.iter_mut().zip(&doors).enumerate() {
+        let answer = even_if_fatal(session.answer());
         scenario.step(format!("through {}: {answer:?}", door.name));
-        let Ok(answer) = answer else { continue };
-        ensure!(answer.error().is_some(), "{} acknowledged it: {answer}", door.name);
+        if answer.is_ok_and(|answer| answer.error().is_none()) {
+            acknowledged.push([Some(id.to_string())]);
+        }
     }
     cluster.host_gone(&writer)?;
     cluster.wait_other_writer(&writer)?;
-    let rows = sql_through(cluster.login(), doors[1].addr, "SELECT id FROM said")?;
-    ensure!(rows.is_empty(), "their WAL left the writer: {rows:?}");
+    let rows = sql_through(cluster.login(), doors[1].addr, "SELECT id FROM said ORDER BY id")?;
+    ensure!(rows == acknowledged, "acknowledged: {acknowledged:?}, but the rows are {rows:?}");
     Ok(())
 }
 
@@ -487,9 +491,8 @@ fn a_commit_behind_another_is_judged_by_its_own_transaction() -> Result<()> {
     cluster.wait_other_writer(&writer)?;
     let mut codes = Vec::new();
     for (session, (end, mode)) in sessions.iter_mut().zip(&ways) {
-        let answer = session.answer()?;
+        let answer = fatal(session.answer())?;
         scenario.step(format!("behind {end} ({mode:?}): {answer}"));
-        ensure!(answer.error().is_some(), "{end} ({mode:?}): acknowledged: {answer}");
         codes.push(answer.code());
     }
     let rows = sql_through(cluster.login(), door.addr, "SELECT id FROM chained WHERE id >= 100")?;

@@ -4,7 +4,7 @@ use std::thread::{scope, sleep};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quorate_e2e::wire::Session;
+use quorate_e2e::wire::{Session, fatal};
 use quorate_e2e::{Cluster, Scenario, limits};
 
 use crate::probes::probe;
@@ -111,7 +111,8 @@ fn a_single_node_restarts_between_transactions() -> Result<()> {
     let _scenario = Scenario::new("a writer without standbys restarts, and cannot be drained");
     let cluster = Cluster::of(1).start()?;
     let mut client = writing(&cluster, "n1")?;
-    survives(&mut client, || cluster.command("n1", &["restart"]))?;
+    let said = survives(&mut client, || cluster.says("n1", &["restart"]))?;
+    ensure!(!said.contains("unlogged"), "{said}");
     ensure!(client.value("SELECT count(*) FROM orders")? == "1");
     cluster.refuses("n1", &["drain", "n1"], &["no standby can take over"])
 }
@@ -135,7 +136,7 @@ fn at_the_limit_the_ended_sessions_are_named() -> Result<()> {
         ensure!(cluster.term() == term, "other clients waited for the next writer");
         switchover.join().unwrap()
     })?;
-    ensure!(forgotten.simple("COMMIT")?.code() == "40001");
+    ensure!(fatal(forgotten.simple("COMMIT"))?.code() == "40001");
     let _forgotten = writing(&cluster, "n3")?;
     names_it(&["drain", "n3"])
 }

@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use quorate_e2e::binary::Binary;
 use quorate_e2e::cable::{Affected, Flow, Mode};
 use quorate_e2e::process::signal_all;
-use quorate_e2e::wire::{Session, framed};
+use quorate_e2e::wire::{Session, even_if_fatal, framed};
 use quorate_e2e::workload::{TABLE, sql_through};
 use quorate_e2e::{Builder, Cluster, Scenario, check, ledger, limits, local};
 use quorate_history::{Anomaly, History, Moment, Operation, Outcome, Process, Server};
@@ -280,7 +280,7 @@ fn xid(builder: Builder) -> Result<usize> {
     scenario.step(format!("{new} writes"));
     let mut history = History::default();
     for (id, mut session) in sessions {
-        let (outcome, note) = match session.answer() {
+        let (outcome, note) = match even_if_fatal(session.answer()) {
             Ok(answer) if answer.tags() == ["COMMIT"] => (Outcome::Ok, String::new()),
             Ok(answer) if answer.code() == "40001" => (Outcome::Failed, answer.to_string()),
             Ok(answer) => (Outcome::Unknown, answer.to_string()),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::cable::Affected;
-use quorate_e2e::wire::{self, Said, Session};
+use quorate_e2e::wire::{self, Said, Session, fatal};
 use quorate_e2e::{Cluster, Scenario, limits, local, needs};
 
 const COUNT: &str = "SELECT count(*) FROM seen";
@@ -161,15 +161,20 @@ fn a_token_of_a_lost_past_is_refused() -> Result<()> {
     cluster.host_gone(&old)?;
     let new = cluster.wait_other_writer(&old)?;
     scenario.step(format!("{new} writes without what {old} acknowledged last; token {lost}"));
-    let mut other = session(&cluster, &others[1])?;
-    other.simple(&format!("SET quorate.token = '{lost}'"))?.ok()?;
-    for session in [&mut writes, &mut other] {
-        let answer = session.simple(COUNT)?;
-        ensure!(answer.code() == "QR010", "a lost past was answered with {answer}");
-        session.simple("SET quorate.token = ''")?.ok()?;
-        let value = session.value(COUNT).context("after it was given up")?;
-        ensure!(value == "1", "{value} rows");
-    }
+    let answer = fatal(writes.simple(COUNT))?;
+    ensure!(answer.code() == "QR010", "a lost past was answered with {answer}");
+    cluster.keep_connections()?;
+    let (mut other, answer) =
+        cluster.wait_until(limits::RECOVER, "a connection stays open", || {
+            let mut other = session(&cluster, &others[1]).ok()?;
+            other.simple(&format!("SET quorate.token = '{lost}'")).ok()?;
+            let answer = other.simple(COUNT).ok()?;
+            Some((other, answer))
+        })?;
+    ensure!(answer.code() == "QR010", "a lost past was answered with {answer}");
+    other.simple("SET quorate.token = ''")?.ok()?;
+    let value = other.value(COUNT).context("after it was given up")?;
+    ensure!(value == "1", "{value} rows");
     other.simple(&format!("SET quorate.token = '{kept}'"))?.ok()?;
     ensure!(other.value(COUNT)? == "1", "a token of what was kept is no good");
     Ok(())

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quorate_e2e::wire::{Said, Session, framed, text};
+use quorate_e2e::wire::{Said, Session, fatal, framed, text};
 
 use super::rig::{Rig, Trouble};
 
@@ -314,8 +314,7 @@ fn end_all(rig: &Rig) -> Result<()> {
     Ok(())
 }
 
-/// A server ends during a sequence. The client must get one error, and the session must continue or
-/// end.
+/// A server ends during a sequence. The client must get one error, and the session must end.
 #[test]
 #[ignore = "long"]
 fn a_server_that_ends_is_told_once() -> Result<()> {
@@ -326,9 +325,9 @@ fn a_server_that_ends_is_told_once() -> Result<()> {
             for sql in before {
                 session.simple(sql)?.ok()?;
             }
-            let answer = session.simple("SELECT pg_terminate_backend(pg_backend_pid())")?;
+            let answer = fatal(session.simple("SELECT pg_terminate_backend(pg_backend_pid())"))?;
             let errors = answer.0.iter().filter(|s| matches!(s, Said::Failed { .. })).count();
-            ensure!(errors == 1, "{errors} errors, and the session goes on: {answer}");
+            ensure!(errors == 1, "{errors} errors: {answer}");
             ensure!(!answer.to_string().contains("http"), "internal words: {answer}");
         }
     }

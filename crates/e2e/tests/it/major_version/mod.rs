@@ -188,6 +188,8 @@ fn the_version_changes_there_and_back_under_load() -> Result<()> {
          connected, no row is lost, and no sequence repeats",
     );
     let (cluster, old) = upgradable(3)?;
+    // pgbench never reconnects.
+    cluster.keep_connections()?;
     let (gateways, scale) =
         (cluster.gateways(&["n1", "n2"]), std::env::var("QUORATE_E2E_SCALE").unwrap_or("2".into()));
     Bench::start(&cluster, &gateways[0], &["-i", "-IdtGp", "-s", &scale])?.end()?;

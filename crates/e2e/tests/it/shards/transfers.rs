@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use quorate_e2e::shards::{admin, teller};
-use quorate_e2e::wire::Session;
+use quorate_e2e::wire::{Session, even_if_fatal};
 use quorate_e2e::{Cluster, limits};
 
 const SCHEMA: [&str; 4] = [
@@ -115,7 +115,7 @@ fn transfer(book: &Book, gateway: SocketAddr) -> Result<()> {
                 "UPDATE accounts SET balance = balance + {amount} WHERE id = {account}; INSERT INTO entries VALUES ({account}, {id}, {amount})"
             ))?.ok()?;
         }
-        let answer = session.simple("COMMIT");
+        let answer = even_if_fatal(session.simple("COMMIT"));
         if !answer.as_ref().is_ok_and(|it| it.code() == "40001") {
             book.failed.lock().expect("no client panics").remove(&id);
         }

@@ -21,7 +21,7 @@ HARMLESS = {
         "/api/metrics", "/api/pools", "/api/alerts", "/api/alerts/rules", "/api/slots",
         "/api/slots/lag", "/api/drills", "/api/drill/plan", "/api/drill/progress",
         "/api/combinations", "/api/ca/trust", "/api/names",
-        "/api/upgrade", "/api/copies",
+        "/api/upgrade", "/api/copies", "/api/unlogged",
         "/api/clients", "/api/clients/statements", "/api/clients/local",
     ],
     "do not affect the health of the cluster": [

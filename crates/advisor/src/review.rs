@@ -10,11 +10,13 @@ mod overlap;
 mod read_level;
 mod region;
 mod sizing;
+mod unlogged;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use quorate_api::review::{Item, Verdict};
 use quorate_api::status::{AlertStatus, ClusterStatus, Member, Stage, is_heard, writes};
+use quorate_api::unlogged::UnloggedTables;
 use quorate_core::alert::Rule;
 use quorate_core::because::list;
 use quorate_core::document::{Document, Level, Timing};
@@ -47,6 +49,8 @@ pub struct Facts<'a> {
     /// PostgreSQL's roles and databases that lower `synchronous_commit`, such as `role app: off`.
     /// `None` if they could not be read.
     pub lowered: Option<Vec<String>>,
+    /// The unlogged tables. `None` if no server has listed them.
+    pub unlogged: Option<UnloggedTables>,
     /// Time of the last request for `/metrics`. `None` if there was none since this process
     /// started.
     pub scraped: Option<WallMillis>,
@@ -67,6 +71,7 @@ pub fn review(facts: &Facts<'_>) -> Vec<Item> {
     region::add(facts, &mut items);
     hosts::add(facts, &mut items);
     sizing::add(facts, &mut items);
+    unlogged::add(facts, &mut items);
     add_attested(facts, &mut items);
     follow::add(facts, &mut items);
     if facts.status.leader.is_none() {

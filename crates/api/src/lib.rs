@@ -29,6 +29,7 @@ pub mod streams;
 pub mod tables;
 pub mod tier;
 pub mod traffic;
+pub mod unlogged;
 pub mod upgrade;
 pub mod validation;
 

@@ -121,7 +121,7 @@ pub use skipped_timelines::archive_skipped;
 pub use sql::{
     Admin, Analyzed, Backend, Cancelled, DRILL, Dump, Ended as SlotEnded, HostCheck, KeptLog,
     Login, Marker, Probe, Promoted, Setting, Slot, Slots, StandbyPosition, Subscription,
-    WalReceiver,
+    UnloggedSearch, WalReceiver,
 };
 pub use staged_wal::StagedWal;
 pub use tablespaces::{base as tablespace_location, has_tablespaces};

@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate_agent::Node;
 use quorate_agent::node::wall_millis;
 use quorate_api::Endpoint;
+use quorate_api::unlogged::UnloggedTables;
 use quorate_core::state::{Change, WallMillis};
 use quorate_core::{Answer, NodeId};
 use quorate_gateway::{Door, Meter};
@@ -19,6 +20,7 @@ pub(crate) use subsystem::{Panel, RemoteCall, Subsystem, Subsystems};
 pub(crate) use writer::{LocalWriter, Writer, find_writer, on_writer, writer_name};
 
 use crate::drill::conductor::Conductor;
+use crate::memo::Memo;
 use crate::web::client::ask_node;
 use crate::web::problem::{Problem, refused, unavailable};
 
@@ -37,6 +39,8 @@ pub(crate) struct Api {
     pub door: Door,
     /// The time of the last request for `/metrics`.
     pub scraped: Arc<Scraped>,
+    /// The last search for unlogged tables on the local server.
+    pub unlogged: Arc<Memo<UnloggedTables>>,
     /// The subsystems.
     pub subsystems: Subsystems,
 }

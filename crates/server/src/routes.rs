@@ -12,6 +12,7 @@ mod documents;
 mod drain;
 pub(crate) mod drills;
 mod scrape;
+pub(crate) mod unlogged;
 mod validation;
 
 use axum::Router;
@@ -33,6 +34,7 @@ pub(crate) fn router(api: Api, of_subsystems: Routes, page: Router<Api>) -> Rout
 fn endpoints(of_subsystems: Routes) -> Routes {
     cluster::routes()
         .merge(drain::routes())
+        .merge(unlogged::routes())
         .merge(clients::routes())
         .merge(address::routes())
         .merge(alerts::routes())

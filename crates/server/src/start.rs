@@ -95,6 +95,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
         meter,
         door: gateway.door(),
         scraped,
+        unlogged: Arc::default(),
         subsystems: Arc::clone(&subsystems),
     };
     if let Ok(pools) = api.subsystem::<crate::subsystems::pools::Pools>() {

@@ -77,7 +77,7 @@ const NO_VALIDATIONS: &BTreeMap<String, Validated> = &BTreeMap::new();
 /// Facts without drills, validations and requests for metrics.
 fn facts<'a>(status: &'a ClusterStatus, document: &'a Document) -> Facts<'a> {
     let (drills, validations, lowered, scraped) = (&[][..], NO_VALIDATIONS, None, None);
-    Facts { status, document, drills, validations, lowered, scraped, at: AT }
+    Facts { status, document, drills, validations, lowered, unlogged: None, scraped, at: AT }
 }
 
 /// The result of the query in [`careful`].
@@ -109,6 +109,7 @@ fn a_good_cluster_has_everything_proved() {
         drills: &drills,
         validations: &ran(status.term, &Finding::True),
         lowered: Some(Vec::new()),
+        unlogged: Some(UnloggedTables::default()),
         scraped: Some(AT - 15_000),
         at: AT,
     };
@@ -244,6 +245,7 @@ fn what_is_wrong_is_refuted() {
         drills: &old,
         validations: &BTreeMap::new(),
         lowered: Some(vec!["role app: off".to_owned()]),
+        unlogged: None,
         scraped: None,
         at: AT,
     };
@@ -316,6 +318,30 @@ fn memory_that_does_not_fit_the_hosts_gets_a_suggestion() {
     assert_eq!(sizing("[postgresql]\nshared_buffers = '6GB'").verdict, Verdict::Proved);
     let large = "[defaults]\nsized = true\n[postgresql]\nshared_buffers = '30GB'";
     assert_eq!(sizing(large).verdict, Verdict::Refuted);
+}
+
+#[test]
+fn unlogged_tables_are_named_and_need_an_attestation() {
+    let judged = |document: &Document, count: usize, unread_databases| {
+        let names = ["a", "b"].into_iter().take(count).map(str::to_owned).collect();
+        let unlogged = Some(UnloggedTables { count, names, unread_databases });
+        let status = cluster(document);
+        let items = review(&Facts { unlogged, ..facts(&status, document) });
+        items.into_iter().find(|item| item.id == "unlogged").unwrap()
+    };
+    let mut document = careful();
+    for (count, unread, end) in [
+        (1, 0, "empties 1 unlogged table: a"),
+        (5, 0, "empties 5 unlogged tables: a, b and 3 more"),
+        (2, 1, "tables: a, b, and any in 1 database that Quorate could not read"),
+        (0, 2, "empties any unlogged tables in 2 databases that Quorate could not read"),
+    ] {
+        let item = judged(&document, count, unread);
+        assert!(item.verdict == Verdict::Unknown && item.evidence.ends_with(end), "{item:?}");
+    }
+    document.attested.insert("unlogged".to_owned(), "only caches".to_owned());
+    let item = judged(&document, 1, 0);
+    assert!(item.verdict == Verdict::Proved && item.evidence.contains("table: a"), "{item:?}");
 }
 
 #[test]

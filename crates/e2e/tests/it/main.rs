@@ -84,6 +84,7 @@ mod tokens;
 mod told;
 mod two_nodes;
 mod unfit_hosts;
+mod unlogged;
 mod upgrade;
 mod upgrade_data;
 mod validation;

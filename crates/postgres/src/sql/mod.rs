@@ -28,6 +28,7 @@ mod schema_dump;
 mod slots;
 pub(crate) mod statement_log;
 mod subscriptions;
+mod unlogged;
 mod validation_query;
 mod wal_flush;
 mod wraparound;
@@ -57,6 +58,7 @@ pub use subscriptions::Subscription;
 use tokio::sync::{Semaphore, watch};
 use tokio_postgres::SimpleQueryRow;
 use tokio_postgres::error::SqlState;
+pub use unlogged::UnloggedSearch;
 
 use crate::limits::{LOGIN_QUESTIONS_MAX, READY_POLL};
 use crate::{Error, Patience, ServerOptions, Status};

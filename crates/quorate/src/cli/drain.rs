@@ -14,7 +14,7 @@ use super::operate::{
     LOOK, check_combinations, fetch_status, newest_event, print_ended_sessions, print_result,
 };
 use super::waiting::{Wait, Waiting};
-use super::{Global, api_client, slots};
+use super::{Global, api_client, slots, unlogged};
 
 /// The wait without `--wait`.
 const WAIT: Wait = Wait::WithoutProgress(60);
@@ -23,6 +23,7 @@ const WAIT: Wait = Wait::WithoutProgress(60);
 pub(super) async fn drain(global: &Global, node: NodeId, wait: Option<u64>) -> Result<()> {
     let was_writer = fetch_status(global).await?.writer == Some(node);
     if was_writer {
+        unlogged::warn(global, "the switchover").await;
         slots::print_moved_slots(global, None).await;
         check_combinations(global, Operation::Switchover).await?;
     }

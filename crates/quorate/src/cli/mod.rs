@@ -46,6 +46,7 @@ mod terminal;
 #[cfg(test)]
 mod tests;
 pub mod top;
+mod unlogged;
 mod upgrade;
 pub mod validate;
 mod waiting;

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 
 use super::api_client::{self, Failure};
 use super::waiting::{Wait, Waiting};
-use super::{Global, show, slots};
+use super::{Global, show, slots, unlogged};
 
 /// Pause between two checks of an operation's progress.
 pub(super) const LOOK: Duration = Duration::from_millis(100);
@@ -151,6 +151,13 @@ pub(crate) async fn switchover(
     request: SwitchoverRequest,
     wait: Wait,
 ) -> Result<()> {
+    if fetch_status(global).await?.writer.is_some() {
+        unlogged::warn(global, "the switchover").await;
+    }
+    hand_over(global, request, wait).await
+}
+
+async fn hand_over(global: &Global, request: SwitchoverRequest, wait: Wait) -> Result<()> {
     let to = request.to;
     warn_of_collations(global, request.to, request.allow_unfit).await?;
     slots::print_moved_slots(global, to).await;
@@ -240,10 +247,13 @@ pub(crate) async fn restart(
     rolling: bool,
     wait: u64,
 ) -> Result<()> {
+    let status = fetch_status(global).await?;
+    if serving(&status).is_some_and(|writer| rolling || writer == node.unwrap_or(status.me)) {
+        unlogged::warn(global, "a restart of the writer").await;
+    }
     if !rolling {
         return restart_one(global, node, wait).await;
     }
-    let status = fetch_status(global).await?;
     if status.led_by_other().is_some() {
         for (node, _) in status.nodes.iter().filter(|(_, m)| m.node.kind == NodeKind::Data) {
             restart_one(global, Some(*node), wait).await?;
@@ -268,7 +278,7 @@ pub(crate) async fn restart(
     if standbys.is_empty() {
         return restart_one(global, Some(writer), wait).await;
     }
-    switchover(global, SwitchoverRequest::default(), Wait::WithoutProgress(wait)).await?;
+    hand_over(global, SwitchoverRequest::default(), Wait::WithoutProgress(wait)).await?;
     restart_one(global, Some(writer), wait).await?;
     wait_following(global, writer, wait).await?;
     for node in standbys_above_document(&fetch_status(global).await?) {

@@ -24,6 +24,7 @@ use super::limits::{
 };
 use super::picture::{Period, Source};
 use super::trend::Trend;
+use super::unlogged::LastUnlogged;
 use super::view::{Section, Viewer, client_list, lag, personal, sections};
 use crate::memo::Memo;
 
@@ -68,6 +69,8 @@ pub(crate) struct Live {
     pub trend: Arc<Trend>,
     /// The last result of `quorate review`.
     pub review: Memo<Vec<Item>>,
+    /// The unlogged tables, for that review.
+    pub unlogged: LastUnlogged,
     /// The last list of clients.
     pub clients: Memo<Arc<ClientsReport>>,
 }
@@ -80,6 +83,7 @@ impl Default for Live {
             permits: Arc::new(Semaphore::new(WATCHERS_MAX)),
             trend: Arc::default(),
             review: Memo::default(),
+            unlogged: LastUnlogged::default(),
             clients: Memo::default(),
         }
     }

@@ -26,6 +26,7 @@ mod login;
 pub(crate) mod picture;
 mod summary;
 pub(crate) mod trend;
+mod unlogged;
 mod verdict;
 mod view;
 mod views;

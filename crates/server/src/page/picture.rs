@@ -123,7 +123,7 @@ impl Source for Local {
     async fn picture(&self) -> Picture {
         let Self { api, live } = self;
         let meter = tokio::time::timeout(METER_WAIT, api.meter.read());
-        let checks = async { Some(checklist(api).await) };
+        let checks = async { Some(checklist(api, live.unlogged.get(api)).await) };
         let earlier = api.node.status();
         let panels = async {
             let mut panels = Vec::new();

@@ -23,6 +23,7 @@ const WORDS: &[(&str, u32, Supplier)] = &[
     ("browser", 0, |_| bail!(Unavailable("`cargo xtask page` runs it".to_owned()))),
     ("citus", 0, citus),
     ("citus-old", 0, |_| given("QUORATE_E2E_CITUS_OLD_BIN", "an older PostgreSQL with Citus")),
+    ("cron", 0, |run| extension(run, "cron")),
     ("drivers", 2, drivers),
     ("faketime", 1, |_| packages(&["faketime"])),
     ("mounts", 0, |_| privilege("mount file systems", "true")),
@@ -35,7 +36,7 @@ const WORDS: &[(&str, u32, Supplier)] = &[
     ("promtool", 0, promtool),
     ("psycopg", 0, psycopg),
     ("regress", 0, regress),
-    ("repack", 0, repack),
+    ("repack", 0, |run| extension(run, "repack")),
     ("root", 0, |_| root()),
     // A release has no removable safety mechanisms, so these tests use the debug build.
     ("sabotage", 0, |_| named("QUORATE_SABOTAGE_BIN", setup::debug_program()?)),
@@ -71,7 +72,7 @@ pub struct Run {
     pub postgres: Option<u32>,
     /// Whether the run builds earlier releases, and the features for object stores and encryption.
     pub is_extended: bool,
-    /// Whether it also installs PostgreSQL's source, pg_repack and promtool: the release check.
+    /// Whether it also installs PostgreSQL's source, extensions and promtool: the release check.
     pub installs_all: bool,
 }
 
@@ -228,14 +229,16 @@ fn regress(run: &Run) -> Result<Variables> {
     given(VARIABLE, "the source that `cargo xtask regress` built")
 }
 
-fn repack(run: &Run) -> Result<Variables> {
+/// The extension `pg_NAME`.
+fn extension(run: &Run, name: &str) -> Result<Variables> {
+    let extension = format!("pg_{name}");
     if run.installs_all
-        && with_extension(run, "pg_repack").is_err()
+        && with_extension(run, &extension).is_err()
         && let Some(major) = setup::newest_debian_major()
     {
-        setup::extension(major, "repack")?;
+        setup::extension(major, name)?;
     }
-    with_extension(run, "pg_repack").map(|_| Vec::new())
+    with_extension(run, &extension).map(|_| Vec::new())
 }
 
 /// Never installs Debian's package, because that also starts a server.

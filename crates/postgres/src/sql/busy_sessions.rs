@@ -1,4 +1,4 @@
-//! The clients' running transactions, for which planned work waits.
+//! The running transactions of clients and background jobs, for which planned work waits.
 
 use std::time::Duration;
 
@@ -8,17 +8,23 @@ use tokio_postgres::SimpleQueryRow;
 use super::{Admin, need};
 use crate::Error;
 
+/// Extensions choose their workers' types, so this lists the processes that are no jobs: they
+/// belong to another session, or resume their work on the next writer.
 const SQL: &str = "\
-SELECT pid, usename, datname, application_name, greatest(0,
+SELECT pid, usename, datname,
+  coalesce(nullif(application_name, ''), nullif(backend_type, 'client backend')), greatest(0,
   1000 * extract(epoch FROM clock_timestamp() - coalesce(xact_start, state_change)))::bigint
-FROM pg_stat_activity WHERE backend_type = 'client backend'
+FROM pg_stat_activity WHERE (backend_type = 'client backend'
+    OR xact_start IS NOT NULL AND datid IS NOT NULL AND backend_type NOT ILIKE ALL (ARRAY[
+      'autovacuum %', 'autoprewarm %', 'logical replication %', 'parallel worker', 'slotsync worker',
+      'walsender', 'pglogical %', 'Citus Maintenance Daemon%', '%launcher', '%scheduler']))
   AND usename IS DISTINCT FROM 'quorate' AND state IS DISTINCT FROM 'idle'
   AND (application_name, state, backend_xid IS NULL)
     IS DISTINCT FROM ('quorate agent', 'idle in transaction', true)";
 
 impl Admin {
-    /// The clients with an open statement or transaction, without Quorate's own. Its superuser's
-    /// sessions count, unless they only hold a lock.
+    /// The clients and background jobs with an open statement or transaction, without Quorate's
+    /// own. Its superuser's sessions count, unless they only hold a lock.
     ///
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`], [`Error::Unreadable`].

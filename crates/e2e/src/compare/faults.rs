@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use anyhow::Result;
 
-use super::judge::judge;
+use super::judge::{judge, open_after_loss};
 use super::plan::{Plan, SESSIONS, Script};
 use super::rig::Rig;
 use super::round::{self, History};
@@ -25,7 +25,7 @@ pub(super) fn compare(
         report.count(exchange);
     }
     let mut by_kind = BTreeMap::new();
-    for (script, failure) in failures(plan, &histories) {
+    for (script, failure) in failures(rig, plan, &histories) {
         by_kind.entry(failure.violation.kind).or_insert((script, failure));
     }
     by_kind.retain(|kind, _| comparison.reports(*kind));
@@ -49,7 +49,7 @@ fn shrink(
         let scripts = candidates.drain(..candidates.len().min(SESSIONS / 2)).collect();
         let plan = Plan { scripts, ..plan.clone() };
         let Ok(histories) = round::play(rig, &plan) else { break };
-        let found = failures(&plan, &histories).into_iter();
+        let found = failures(rig, &plan, &histories).into_iter();
         let same = found.filter(|(_, it)| it.violation.kind == failure.violation.kind);
         if let Some((script, smaller)) = same.min_by_key(|(_, it)| it.listing.len()) {
             candidates = script.smaller();
@@ -59,10 +59,12 @@ fn shrink(
     failure
 }
 
-fn failures(plan: &Plan, histories: &[History]) -> Vec<(Script, Failure)> {
+fn failures(rig: &Rig, plan: &Plan, histories: &[History]) -> Vec<(Script, Failure)> {
     let mut all = Vec::new();
     for (script, history) in plan.scripts.iter().zip(histories) {
-        for violation in judge(&history.exchanges, &history.ids, &history.sightings) {
+        let mut violations = judge(&history.exchanges, &history.ids, &history.sightings);
+        violations.extend(open_after_loss(&history.exchanges).filter(|_| !rig.keeps_connections));
+        for violation in violations {
             let listing = listing(plan, script, history);
             all.push((script.clone(), Failure { violation, listing }));
         }

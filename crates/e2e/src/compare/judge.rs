@@ -16,6 +16,7 @@ use crate::wire::Said;
 const UNKNOWN_OUTCOME: [&str; 2] = ["08007", "57P01"];
 /// The gateway's error for a lost transaction. No sequence has a real serialization failure.
 const ROLLED_BACK: &str = "40001";
+const CANCELLED: &str = "57014";
 const IN_FAILED_BLOCK: &str = "25P02";
 
 /// Another session learned of a row while the standbys were stalled.
@@ -49,6 +50,26 @@ pub(super) fn judge(exchanges: &[Exchange], ids: &[u32], sightings: &[Sighting])
         }
     }
     judge.violations
+}
+
+/// Finds an error about lost work after which the connection has stayed open.
+pub(super) fn open_after_loss(exchanges: &[Exchange]) -> Option<Violation> {
+    let mut all = exchanges.iter().flat_map(|exchange| &exchange.answer.0);
+    // The gateway also rejects the COMMIT of a block that a cancel has aborted. That is no loss of
+    // a server, and PostgreSQL keeps such a connection, too.
+    let mut is_cancelled = false;
+    all.find(|said| match said {
+        Said::Failed { code, .. } => {
+            is_cancelled |= code == CANCELLED;
+            code == ROLLED_BACK && !is_cancelled || UNKNOWN_OUTCOME.contains(&&code[..])
+        }
+        other => {
+            is_cancelled &= !matches!(other, Said::Ready('I' | 'T'));
+            false
+        }
+    })?;
+    let detail = format!("{:?} follows the error about lost work", all.next()?);
+    Some(Violation { kind: Kind::OpenAfterLoss, detail })
 }
 
 /// How often a row was sent, and with which outcomes. The remainder was rolled back.

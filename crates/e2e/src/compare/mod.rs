@@ -6,6 +6,8 @@
 //! faults    generator, plan     round          judge
 //! ```
 //!
+//! The third mode, `continuity`, has fixed cases, and a folder of its own.
+//!
 //! The seed and a case's number decide its messages and its fault. They do not decide the moment at
 //! which a fault meets a running session, or the state in which earlier cases left the pools.
 
@@ -18,6 +20,7 @@ use anyhow::{Context, Result};
 
 mod answers;
 mod client;
+mod continuity;
 mod difference;
 mod excuses;
 mod faults;
@@ -38,6 +41,7 @@ mod violation;
 mod witness;
 
 use answers::Observers;
+pub use continuity::DIRECTED_CASES;
 use plan::Plan;
 pub use rig::{PATIENCE, Rig};
 use transcript::{Exchange, Phase};
@@ -59,6 +63,8 @@ pub enum Mode {
     Answers,
     /// Under faults, its answers are true. A case is a round of many sessions.
     Faults,
+    /// A fault at a chosen moment is hidden wholly, or ends the connection. The cases are fixed.
+    Continuity,
 }
 
 /// The options of a run.
@@ -121,6 +127,10 @@ impl Comparison {
             let failures = match self.mode {
                 Mode::Answers => self.sequence(rig, &mut observers, number, &mut report),
                 Mode::Faults => self.round(rig, number, &mut report),
+                Mode::Continuity => continuity::compare(rig, number, &mut report).map(|mut all| {
+                    all.retain(|failure| self.reports(failure.violation.kind));
+                    all
+                }),
             };
             for mut failure in failures.with_context(|| format!("cannot finish {replay}"))? {
                 failure.listing += &format!("replay it with {replay}\n");

@@ -30,6 +30,7 @@ pub struct Rig {
     pub(super) writer: String,
     pub(super) term: u64,
     owners: u32,
+    pub(super) keeps_connections: bool,
     /// How long a client waits for an answer.
     pub patience: Duration,
 }
@@ -38,7 +39,7 @@ impl Rig {
     /// Starts the servers with PostgreSQL's programs from a directory, and with these switches of a
     /// build with the feature `sabotage`.
     pub fn start(binary: Binary, postgres: &Path, sabotage: Option<&str>) -> Result<Self> {
-        let mut builder = Cluster::of(NODES.len()).binary(binary).without_cables();
+        let mut builder = Cluster::of(NODES.len()).binary(binary);
         for node in NODES {
             builder = builder.postgres_bin(node, postgres);
             if let Some(switches) = sabotage {
@@ -50,7 +51,15 @@ impl Rig {
         let plain = PlainServer::start(postgres, &cluster.dir().join("plain"), &[], &settings)?;
         let writer = cluster.wait_writer()?;
         let term = cluster.term();
-        let rig = Self { plain, cluster, writer, term, owners: 0, patience: PATIENCE };
+        let rig = Self {
+            plain,
+            cluster,
+            writer,
+            term,
+            owners: 0,
+            keeps_connections: false,
+            patience: PATIENCE,
+        };
         let password = &rig.cluster.login().password;
         let schema = include_str!("schema.sql");
         let schema = format!("CREATE ROLE {APP} LOGIN PASSWORD '{password}'; {schema}");
@@ -58,6 +67,12 @@ impl Rig {
             session.simple(&schema)?.ok().context("cannot create the schema")?;
         }
         Ok(rig)
+    }
+
+    /// From now on, lost work gets an error, and its connection may stay open.
+    pub fn keep_connections(&mut self) -> Result<()> {
+        self.keeps_connections = true;
+        self.cluster.keep_connections()
     }
 
     /// How many transactions of sequences the replicas have answered.
@@ -83,8 +98,12 @@ impl Rig {
     /// Logs in through a gateway, with further startup options. Waits until the gateway serves.
     pub(super) fn gateway(&self, user: &str, route: Route, options: &str) -> Result<Session> {
         let node = if route.is_on_writer { &self.writer } else { &self.standbys()[0] };
+        self.gateway_of(node, user, &format!("{} {options}", route.options()))
+    }
+
+    /// The same through the gateway of this node.
+    pub(super) fn gateway_of(&self, node: &str, user: &str, options: &str) -> Result<Session> {
         let address = self.cluster.node(node)?.gateway();
-        let options = format!("{} {options}", route.options());
         let parameters = [("options", options.trim())];
         let open = || Session::within(address, &self.login(user), &parameters, self.patience);
         let session = self.cluster.wait_until(limits::RECOVER, "a login succeeds", || open().ok());

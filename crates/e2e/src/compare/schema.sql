@@ -27,4 +27,20 @@ BEGIN
     PERFORM pg_sleep(pause);
 END $$;
 
-GRANT ALL ON items, keys, deferred, numbers TO app;
+-- For the directed cases.
+CREATE TABLE stock AS SELECT 1 AS n;
+CREATE TABLE barrier AS SELECT 1 AS n;
+CREATE TABLE seats AS SELECT generate_series(1, 2) AS n;
+
+-- Waits for `barrier` at the second row. Its notice makes PostgreSQL send the first one whole.
+CREATE FUNCTION stable_wait(int) RETURNS int STABLE LANGUAGE plpgsql AS $$
+BEGIN
+    IF $1 > 1 THEN
+        RAISE NOTICE 'waiting';
+        PERFORM FROM barrier;
+    END IF;
+    RETURN $1;
+END $$;
+
+GRANT ALL ON ALL TABLES IN SCHEMA public TO app;
+GRANT ALL ON numbers TO app;

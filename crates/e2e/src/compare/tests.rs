@@ -2,7 +2,7 @@
 
 use super::difference::{Observation, Record, difference};
 use super::excuses::mask;
-use super::judge::{Sighting, judge};
+use super::judge::{Sighting, judge, open_after_loss};
 use super::sequence::{Message, Statement};
 use super::statements::*;
 use super::transcript::{Broken, Exchange, Phase};
@@ -79,6 +79,15 @@ fn a_closed_connection_leaves_the_outcome_open_and_a_silent_one_fails() {
     assert_eq!(allowed(&broken(Broken::Closed, "")), [0, 1]);
     assert_eq!(allowed(&broken(Broken::Closed, "40001")), [0]);
     assert_eq!(verdict(&broken(Broken::TimedOut, ""), &[]), [BrokenProtocol]);
+}
+
+#[test]
+fn nothing_may_follow_an_error_about_lost_work() {
+    let stays_open = |answer| open_after_loss(&[query(&[INSERT], answer)]).is_some();
+    assert_eq!(
+        ["57014 I 40001 I", "08007 I", "40001", "57014 E 40001 I"].map(stays_open),
+        [true, true, false, false]
+    );
 }
 
 #[test]

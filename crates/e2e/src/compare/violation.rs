@@ -23,6 +23,12 @@ pub enum Kind {
     EarlyRead,
     /// An answer is missing or out of order.
     BrokenProtocol,
+    /// A connection stayed open although its work was lost, or must not be repeated.
+    OpenAfterLoss,
+    /// A session went on after a fault, with other answers than without that fault.
+    NoticedLoss,
+    /// A session has ended, although the gateway promises to hide this fault from it.
+    NeedlessError,
 }
 
 /// A broken promise.

@@ -1,11 +1,12 @@
 //! The random comparison with PostgreSQL passes, and fails if the gateway lacks one of its rules.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use quorate_e2e::binary::Binary;
-use quorate_e2e::compare::{Comparison, Kind, Mode, Report, Rig};
+use quorate_e2e::compare::{Comparison, DIRECTED_CASES, Kind, Mode, Report, Rig};
 use quorate_e2e::{Scenario, needs, postgres};
 
 /// Sequences without faults. Each runs through all four routes.
@@ -24,6 +25,25 @@ fn the_gateway_answers_as_postgresql_does() -> Result<()> {
 #[ignore = "pg18"]
 fn the_gateway_answers_as_postgresql_18_does() -> Result<()> {
     both_modes_pass(&needs::pg18()?, 2)
+}
+
+#[test]
+#[ignore = "long"]
+fn connections_that_stay_open_get_true_answers() -> Result<()> {
+    let _scenario = Scenario::new("random messages meet faults, and lost work gets only an error");
+    let mut rig = Rig::start(Binary::find()?, &postgres::bin_dir()?, None)?;
+    rig.keep_connections()?;
+    let report = passes(&mut rig, Mode::Faults, 1)?;
+    ensure!(report.errors.contains_key("40001"), "no fault struck a transaction: {report}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long, 1 min"]
+fn a_fault_is_hidden_wholly_or_ends_the_connection() -> Result<()> {
+    let _scenario = Scenario::new("blocks and single writes meet faults at chosen moments");
+    let mut rig = Rig::start(Binary::find()?, &postgres::bin_dir()?, None)?;
+    passes(&mut rig, Mode::Continuity, 1).map(drop)
 }
 
 #[test]
@@ -50,6 +70,32 @@ fn a_write_that_runs_twice_is_found() -> Result<()> {
     finds("repeat", &postgres::bin_dir()?, Mode::Faults, Kind::RepeatedWrite)
 }
 
+/// Makes a test for each switch, with the directed case that notices it, and the violation.
+macro_rules! directed {
+    ($($name:ident: $switch:literal, $case:literal, $kind:ident;)*) => {$(
+        #[test]
+        #[ignore = "long, sabotage"]
+        fn $name() -> Result<()> {
+            finds_in($case..=$case, $switch, &postgres::bin_dir()?, Mode::Continuity, Kind::$kind)
+        }
+    )*};
+}
+
+directed! {
+    a_lost_lock_is_noticed: "block-volatile", 1, NoticedLoss;
+    a_changed_clock_is_noticed: "block-clock", 1, NoticedLoss;
+    a_lost_snapshot_is_noticed: "block-isolation", 1, NoticedLoss;
+    half_a_transaction_is_noticed: "block-wrote", 1, LostWrite;
+    a_lost_cursor_is_noticed: "block-cursor", 1, NoticedLoss;
+    a_repeated_answer_is_noticed: "block-partial", 2, NoticedLoss;
+    a_repeated_commit_is_noticed: "block-commit", 3, RepeatedWrite;
+    an_ignored_termination_is_noticed: "block-term", 7, OpenAfterLoss;
+    a_read_of_a_lost_commit_is_noticed: "block-timing", 8, NoticedLoss;
+    a_changed_table_is_noticed: "block-ddl", 9, NoticedLoss;
+    a_repetition_beside_dblink_is_noticed: "outside-effects", 10, OpenAfterLoss;
+    a_trusted_missing_id_is_noticed: "missing-id", 3, RepeatedWrite;
+}
+
 fn both_modes_pass(postgres: &Path, seed: u64) -> Result<()> {
     let _scenario = Scenario::new("random messages get PostgreSQL's answers, or true errors");
     let mut rig = Rig::start(Binary::find()?, postgres, None)?;
@@ -70,13 +116,28 @@ fn passes(rig: &mut Rig, mode: Mode, seed: u64) -> Result<Report> {
 }
 
 fn finds(switch: &str, postgres: &Path, mode: Mode, kind: Kind) -> Result<()> {
+    finds_in(1..=SEARCH_FACTOR * cases(mode), switch, postgres, mode, kind)
+}
+
+fn finds_in(
+    cases: RangeInclusive<u64>,
+    switch: &str,
+    postgres: &Path,
+    mode: Mode,
+    kind: Kind,
+) -> Result<()> {
     let binary = Binary::find_sabotaged()?;
     let _scenario = Scenario::new(&format!("the comparison notices the missing rule {switch}"));
     let mut rig = Rig::start(binary, postgres, Some(switch))?;
+    // Only an open connection can have a lost block.
+    if kind == Kind::LostBlock {
+        rig.keep_connections()?;
+    }
     let search = Comparison {
         kinds: vec![kind],
         shrink_time: Duration::ZERO,
-        ..Comparison::new(mode, 1, SEARCH_FACTOR * cases(mode))
+        cases,
+        ..Comparison::new(mode, 1, 1)
     };
     let report = search.run(&mut rig)?;
     ensure!(!report.failures.is_empty(), "no {kind:?} without the rule {switch}: {report}");
@@ -87,5 +148,6 @@ fn cases(mode: Mode) -> u64 {
     match mode {
         Mode::Answers => SEQUENCES,
         Mode::Faults => ROUNDS,
+        Mode::Continuity => DIRECTED_CASES,
     }
 }

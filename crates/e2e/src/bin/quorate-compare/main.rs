@@ -4,17 +4,17 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use quorate_e2e::binary::Binary;
-use quorate_e2e::compare::{Comparison, Kind, Mode, PATIENCE, Rig, SHRINK_TIME};
+use quorate_e2e::compare::{Comparison, DIRECTED_CASES, Kind, Mode, PATIENCE, Rig, SHRINK_TIME};
 use quorate_e2e::postgres;
 
 /// Sends random messages through gateways, and checks the answers with and without faults.
 #[derive(Debug, Parser)]
 #[command(name = "quorate-compare")]
 struct Options {
-    /// Duration in minutes, which the modes share equally.
+    /// Duration in minutes, which the random modes share equally.
     #[arg(long, default_value = "2", value_parser = minutes)]
     minutes: Duration,
     /// Seed of all choices. Default: a new one each time.
@@ -32,6 +32,9 @@ struct Options {
     /// Directory of PostgreSQL's programs. `cargo xtask compare` also takes `--postgres MAJOR`.
     #[arg(long, value_name = "DIR")]
     postgres_bin: Option<PathBuf>,
+    /// Set `on_lost_work = "error"`, and leave out the mode `continuity`.
+    #[arg(long)]
+    keep_connections: bool,
     /// Rules to leave out, in a program with the feature `sabotage`.
     #[arg(long, value_name = "SWITCHES")]
     sabotage: Option<String>,
@@ -52,6 +55,11 @@ struct Options {
 
 fn main() -> Result<ExitCode> {
     let options = Options::parse();
+    let all = vec![Mode::Answers, Mode::Faults, Mode::Continuity];
+    let mut modes = options.mode.map_or(all, |mode| vec![mode]);
+    modes.retain(|mode| *mode != Mode::Continuity || !options.keep_connections);
+    ensure!(!modes.is_empty(), "the mode continuity cannot run with --keep-connections");
+    let random_modes = modes.iter().filter(|mode| **mode != Mode::Continuity).count();
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let seed = options.seed.unwrap_or(now.as_secs() % 1_000_000);
     let binary = options.bin.map_or_else(Binary::find, Binary::at)?;
@@ -59,14 +67,20 @@ fn main() -> Result<ExitCode> {
     eprintln!("seed {seed}: starting {} with {}", binary.path().display(), postgres.display());
     let mut rig = Rig::start(binary, &postgres, options.sabotage.as_deref())?;
     rig.patience = Duration::from_secs(options.patience);
-    let modes = options.mode.map_or(vec![Mode::Answers, Mode::Faults], |mode| vec![mode]);
+    if options.keep_connections {
+        rig.keep_connections()?;
+    }
     let mut violations = 0;
     for mode in &modes {
+        let (last_case, time) = match mode {
+            Mode::Answers | Mode::Faults => (u64::MAX, options.minutes / random_modes as u32),
+            Mode::Continuity => (DIRECTED_CASES, Duration::MAX),
+        };
         let comparison = Comparison {
             mode: *mode,
             seed,
-            cases: options.case.map_or(1..=u64::MAX, |case| case..=case),
-            time: options.minutes / modes.len() as u32,
+            cases: options.case.map_or(1..=last_case, |case| case..=case),
+            time,
             shrink_time: Duration::from_secs(options.shrink),
             failures_max: options.failures.into(),
             kinds: options.kind.clone(),

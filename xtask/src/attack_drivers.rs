@@ -1,6 +1,6 @@
 //! Installs the drivers for the programs in `crates/e2e/drivers/attack`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 
@@ -12,7 +12,7 @@ pub const GO_ENV: [(&str, &str); 3] =
     [("GO111MODULE", "off"), ("GOPATH", "/usr/share/gocode"), ("CGO_ENABLED", "0")];
 
 /// Debian's packages, each with a command that succeeds if it is not needed.
-const PACKAGES_BY_COMMAND: [(&str, &[&str]); 9] = [
+const PACKAGES_BY_COMMAND: [(&str, &[&str]); 10] = [
     ("php-cli", &["php", "--version"]),
     ("php-pgsql", &["php", "--ri", "pdo_pgsql"]),
     ("python3-psycopg", &["/usr/bin/python3", "-c", "import psycopg"]),
@@ -22,6 +22,7 @@ const PACKAGES_BY_COMMAND: [(&str, &[&str]); 9] = [
     ("ruby-activerecord", &["/usr/bin/ruby", "-e", "gem 'activerecord'"]),
     ("ruby-pg", &["/usr/bin/ruby", "-e", "gem 'pg'"]),
     ("golang-go", &["go", "version"]),
+    ("libdbd-pg-perl", &["/usr/bin/perl", "-MDBD::Pg", "-e1"]),
 ];
 /// Debian's packages, each with a path that it installs.
 const PACKAGES_BY_PATH: [(&str, &str); 2] = [
@@ -38,7 +39,12 @@ pub fn install() -> Result<()> {
     if !missing.is_empty() {
         setup::install(&missing)?;
     }
+    node_modules().map(drop)
+}
+
+/// Installs the drivers for Node.js, and returns their directory.
+pub fn node_modules() -> Result<PathBuf> {
     // From npm, because Debian's node-pg cannot be installed beside NodeSource's Node.js.
     let package = root()?.join("crates/e2e/drivers/node/package.json");
-    drivers::node(&package, &target()?.join("drivers/node")).map(drop)
+    drivers::node(&package, &target()?.join("drivers/node"))
 }

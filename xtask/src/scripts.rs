@@ -33,14 +33,14 @@ pub fn check(root: &Path) -> Result<()> {
     if !javascript_files.is_empty() {
         javascript(root, &javascript_files, &format!("{tools}/javascript"))?;
     }
-    let driver_files = checked(&files, &["php", "rb", "java", "go"]);
+    let driver_files = checked(&files, &["php", "pl", "rb", "java", "go"]);
     if !driver_files.is_empty() {
         attack_drivers::install()?;
     }
     driver_files.iter().try_for_each(|file| compiler_checks(&root.join(file), &tools))
 }
 
-/// Checks a PHP, Ruby, Java or Go file with the tools that come with its language.
+/// Checks a PHP, Perl, Ruby, Java or Go file with the tools that come with its language.
 fn compiler_checks(file: &Path, dir: &str) -> Result<()> {
     let path = file.display().to_string();
     match file.extension().and_then(|extension| extension.to_str()) {
@@ -48,6 +48,7 @@ fn compiler_checks(file: &Path, dir: &str) -> Result<()> {
             let php = ["php", "-n", "-d", "error_reporting=-1", "-l", &path];
             prints_only(&php, &format!("No syntax errors detected in {path}"))
         }
+        Some("pl") => prints_only(&["/usr/bin/perl", "-wc", &path], &format!("{path} syntax OK")),
         Some("rb") => prints_only(&["ruby", "-wc", &path], "Syntax OK"),
         Some("java") => {
             run(&["javac", "-Xlint", "-Werror", "-d", &format!("{dir}/java"), &path], &[])
@@ -86,8 +87,10 @@ fn python(root: &Path, files: &[&str], dir: &str) -> Result<()> {
 fn javascript(root: &Path, files: &[&str], dir: &str) -> Result<()> {
     let oxlint = node_program(dir, "oxlint", &JAVASCRIPT_TOOLS)?;
     run_on(&[&oxlint, "--deny-warnings"], root, files)?;
-    let (tsc, types) =
-        (format!("{dir}/node_modules/.bin/tsc"), format!("{dir}/node_modules/@types"));
+    let tsc = format!("{dir}/node_modules/.bin/tsc");
+    // postgres.js brings its own types.
+    let drivers = attack_drivers::node_modules()?;
+    let types = format!("{dir}/node_modules/@types,{}", drivers.display());
     let strict = ["--allowJs", "--checkJs", "--strict", "--noEmit", "--skipLibCheck"];
     let setting = ["--module", "nodenext", "--types", "node", "--typeRoots", &types];
     let words = [&[tsc.as_str()], &strict[..], &setting].concat();

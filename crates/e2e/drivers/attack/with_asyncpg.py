@@ -8,6 +8,8 @@ import asyncpg
 
 TABLE = sys.argv[1]
 INSERT = f"INSERT INTO {TABLE} VALUES ($1, $2)"
+# Time for a write to notice that its connection is closed.
+CLOSED_SECONDS = 1
 DRIVER_ERRORS = (
     asyncpg.PostgresError,
     asyncpg.InterfaceError,
@@ -61,6 +63,16 @@ async def write(db: asyncpg.Connection, action: str, key: int, think_ms: int) ->
             print("committing")
 
 
+async def unless_closed(db: asyncpg.Connection, task: asyncio.Task[None]) -> None:
+    """asyncpg 0.27 waits for ever if a connection ends while it cancels a query after a timeout.
+
+    That happens on plain PostgreSQL too. On an open connection, a hang still fails the attack.
+    """
+    while not task.done() and not db.is_closed():
+        await asyncio.wait([task], timeout=CLOSED_SECONDS)
+    await asyncio.wait_for(task, CLOSED_SECONDS)
+
+
 async def main() -> None:
     db: asyncpg.Connection | None = None
     print("ok")
@@ -73,7 +85,8 @@ async def main() -> None:
                     db.terminate()
                 db = await connect(*words)
             else:
-                await write(db, action, int(words[0]), int(words[1]))
+                writing = write(db, action, int(words[0]), int(words[1]))
+                await unless_closed(db, asyncio.create_task(writing))
             print("ok")
         except Abandoned:
             print("abandoned")

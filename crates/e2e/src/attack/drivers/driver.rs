@@ -31,6 +31,12 @@ pub enum Driver {
     ActiveRecord,
     /// Go's pgx.
     Pgx,
+    /// Perl's DBD::Pg.
+    DbdPg,
+    /// JavaScript's postgres.js, which pipelines.
+    PostgresJs,
+    /// Scripts for `psql -f`.
+    Psql,
 }
 
 impl Driver {
@@ -50,9 +56,15 @@ impl Driver {
             Driver::Jdbc => ("java", &java, "WithJdbc.java"),
             Driver::ActiveRecord => ("/usr/bin/ruby", &[], "with_active_record.rb"),
             Driver::Pgx => return compile_go("with_pgx.go").map(Command::new),
+            Driver::DbdPg => ("/usr/bin/perl", &[], "with_dbd_pg.pl"),
+            Driver::PostgresJs => ("node", &[], "with_postgres_js.js"),
+            Driver::Psql => (PYTHON, &["-u"], "with_psql.py"),
         };
         let mut command = Command::new(interpreter);
         command.args(options).arg(source(file));
+        if self == Driver::Psql {
+            command.arg(crate::postgres::bin_dir()?.join("psql"));
+        }
         command.env("NODE_PATH", install_dir().join("node/node_modules"));
         Ok(command)
     }

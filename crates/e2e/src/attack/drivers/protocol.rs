@@ -20,7 +20,7 @@ use crate::attack::client::is_open;
 /// The line that precedes a block's commit.
 pub(super) const COMMITTING: &str = "committing";
 /// Errors after which an application keeps its connection: a lost transaction, an unknown outcome
-/// and a cancelled statement.
+/// and a cancelled statement. If the gateway has closed it, the next write finds that out.
 const SURVIVABLE: [&str; 3] = ["40001", "08007", "57014"];
 
 /// A way to write.

@@ -97,7 +97,7 @@ enum Command {
     /// Check formatting, lints, licences and the project's own rules. Changes nothing.
     Check,
     /// Run a benchmark with real processes: failover, suspicion, gateway, reads, stack, backup,
-    /// distance, regions, shards, tables, demo, idle, cpu-load.
+    /// distance, continuity, regions, shards, tables, demo, idle, cpu-load.
     Bench {
         /// Arguments for the benchmark; `--help` lists them.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

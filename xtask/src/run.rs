@@ -2,11 +2,11 @@
 
 use anyhow::Result;
 
-use crate::attack_drivers;
 use crate::setup::{
     build, dynamodb_programs, fault_programs, haproxy, install, on_path, pgbouncer, postgresql,
-    run, target,
+    root, run, target,
 };
+use crate::{attack_drivers, drivers};
 
 /// The command that builds and runs the benchmarks.
 pub const BENCH: [&str; 8] =
@@ -54,6 +54,13 @@ pub fn bench(args: &[String]) -> Result<()> {
     if args.first().is_some_and(|bench| bench == "tables") {
         dynalite = format!("--dynalite={}/node_modules/.bin/dynalite", dynamodb_programs()?);
         words.push(&dynalite);
+    }
+    let python;
+    if args.first().is_some_and(|bench| bench == "continuity") {
+        let requirements = root()?.join("crates/e2e/drivers/django/requirements.txt");
+        let program = drivers::python(&requirements, &target()?.join("drivers/django"))?;
+        python = format!("--python={}", program.display());
+        words.push(&python);
     }
     run(&words, &[])
 }

@@ -9,6 +9,7 @@ use clap::{Args, Parser, Subcommand};
 use quorate_e2e::binary::Binary;
 
 mod backup;
+mod continuity;
 mod demo;
 mod distance;
 mod failover;
@@ -42,6 +43,8 @@ pub(crate) enum Bench {
     Suspicion(suspicion::Options),
     /// Pauses on loopback, the round trips of switchovers and logins, the forecast, idle traffic.
     Distance(distance::Options),
+    /// Errors of Django and of single inserts in failovers, and an insert's processor time.
+    Continuity(continuity::Options),
     /// Cost of the gateway, compared with PgBouncer and a direct connection to the same PostgreSQL.
     Gateway(gateway::Options),
     /// Reads on three nodes at `fresh`, compared with `strong`, with and without a CPU quota.
@@ -128,6 +131,7 @@ fn main() -> Result<()> {
         Bench::Failover(options) => failover::run(&options),
         Bench::Suspicion(options) => suspicion::run(&options),
         Bench::Distance(options) => distance::run(&options),
+        Bench::Continuity(options) => continuity::run(&options),
         Bench::Gateway(options) => gateway::run(&options),
         Bench::Reads(options) => gateway::reads::run(&options),
         Bench::Stack(options) => gateway::stack::run(&options),

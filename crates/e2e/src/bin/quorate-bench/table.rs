@@ -10,6 +10,20 @@ pub(crate) fn markdown(head: &[&str], rows: &[Vec<String>]) -> String {
     line(&head) + &line(&rule) + &body
 }
 
+/// Prints one program's named figures, and those of a second one with their ratios.
+pub(crate) fn print_beside_peer(title: &str, columns: &[Vec<(String, f64)>]) {
+    let mut rows = Vec::new();
+    for (at, (name, this)) in columns[0].iter().enumerate() {
+        let mut row = vec![name.clone(), format!("{this:.2}")];
+        if let Some(peer) = columns.get(1).map(|column| column[at].1) {
+            row.extend([format!("{peer:.2}"), format!("{:.2}", this / peer)]);
+        }
+        rows.push(row);
+    }
+    let head = [title, "this", "peer", "ratio"];
+    println!("{}", markdown(&head[..rows[0].len()], &rows));
+}
+
 /// One row of a Markdown table.
 pub(crate) fn line(cells: &[String]) -> String {
     format!("| {} |\n", cells.join(" | "))

@@ -13,7 +13,7 @@ use quorate_e2e::sandbox;
 
 use crate::Build;
 use crate::failover::{machine, start};
-use crate::table::markdown;
+use crate::table::print_beside_peer;
 
 mod idle_traffic;
 mod trials;
@@ -68,7 +68,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         }
     }
     let columns = rigs.iter().zip(traffic).map(|(rig, idle)| [figures(rig, far), idle].concat());
-    print(&columns.collect::<Vec<_>>());
+    print_beside_peer("median", &columns.collect::<Vec<_>>());
     Ok(())
 }
 
@@ -94,17 +94,4 @@ fn figures(rig: &Rig, far: Duration) -> Vec<Figure> {
         distant("forecast of a crash", Measure::Forecast),
         distant("pause of that crash", Measure::Crash),
     ]
-}
-
-fn print(columns: &[Vec<Figure>]) {
-    let mut rows = Vec::new();
-    for (at, (name, this)) in columns[0].iter().enumerate() {
-        let mut row = vec![name.clone(), format!("{this:.2}")];
-        if let Some(peer) = columns.get(1).map(|column| column[at].1) {
-            row.extend([format!("{peer:.2}"), format!("{:.2}", this / peer)]);
-        }
-        rows.push(row);
-    }
-    let head = ["median", "this", "peer", "ratio"];
-    println!("{}", markdown(&head[..rows[0].len()], &rows));
 }

@@ -24,6 +24,7 @@ pub use self::context::{CopyJobs, Memory};
 use crate::limits::COPY_RETRY;
 
 mod boundary;
+mod column_versions;
 pub mod commands;
 mod context;
 mod fence;

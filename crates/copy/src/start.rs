@@ -11,6 +11,7 @@ use quorate_subscription::subscription::{Has, Watch, create_slot, drop_slots};
 use quorate_subscription::{Table, after_rows, definitions};
 use tokio::time::sleep;
 
+use crate::column_versions;
 use crate::context::{Context, Sides, tables};
 use crate::limits::COPY_LOOK;
 use crate::upkeep;
@@ -102,5 +103,6 @@ pub(crate) async fn dump(
     let elsewhere = other.map(Conninfo::environment);
     let dump = Dump { database: name, elsewhere, without: &["quorate".to_owned()], only };
     let travels = |entry: &str| definitions::travels(entry, other.is_some());
-    Box::pin(database.admin.dump_schemas(dump, travels)).await.map_err(failed)
+    let script = Box::pin(database.admin.dump_schemas(dump, travels)).await.map_err(failed)?;
+    Ok(column_versions::removed(script))
 }

@@ -30,7 +30,7 @@ use crate::tables::TablesChange;
 use crate::upgrade::Upgrade;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 21;
+pub const FORMAT: u32 = 22;
 
 /// The first format whose pools can close a connection whose work is lost.
 pub const LOST_WORK_FORMAT: u32 = 21;
@@ -394,6 +394,16 @@ pub const FEATURES: &[Feature] = &[
             documents(change).iter().any(|d| {
                 d.gateway.pool.on_lost_work.is_some()
                     || d.gateway.pools.iter().any(|rule| rule.on_lost_work.is_some())
+            })
+        },
+    },
+    Feature {
+        format: 22,
+        name: "`gateway.stateful_functions` and `gateway.stateless_functions`",
+        is_used: |change| {
+            documents(change).iter().any(|d| {
+                !d.gateway.stateful_functions.is_empty()
+                    || !d.gateway.stateless_functions.is_empty()
             })
         },
     },

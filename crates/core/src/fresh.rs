@@ -52,6 +52,13 @@ impl Snapshot {
         Some(Self::new(xmax.parse().ok()?, running.collect::<Option<Vec<u64>>>()?))
     }
 
+    /// Whether a transaction that had written its commit was still invisible. It may be of any age.
+    pub fn awaits(&self, xid: u32) -> bool {
+        /// More transactions than any server runs at once.
+        const RUNNING_MAX: u32 = 1 << 24;
+        xid.wrapping_sub(self.xmax) < RUNNING_MAX || self.running.binary_search(&xid).is_ok()
+    }
+
     /// Whether a recent transaction had ended. IDs wrap around, and compare as in PostgreSQL.
     fn shows(&self, xid: u32) -> bool {
         xid.wrapping_sub(self.xmax).cast_signed() < 0 && self.running.binary_search(&xid).is_err()

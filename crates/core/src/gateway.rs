@@ -288,6 +288,14 @@ pub struct Gateway {
     /// PostgreSQL shows in `pg_stat_activity` and its log. Default off. Changes live, for new clients.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub application_name_add_host: bool,
+    /// Names of further functions that keep state in their session which PostgreSQL cannot list. A client
+    /// that reaches one keeps its server connection. Default none. Changes live.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stateful_functions: Vec<String>,
+    /// Names of functions that keep no such state, although their code suggests it. Default none. Changes
+    /// live.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stateless_functions: Vec<String>,
     /// The gateway logs transactions, and statements outside of one, that take longer than this, in
     /// milliseconds. Default 0: none. Up to a day. Changes live.
     pub slow_ms: u64,
@@ -337,6 +345,8 @@ impl Default for Gateway {
             resolve_commits: true,
             synchronous_commit_floor: SynchronousCommit::default(),
             application_name_add_host: false,
+            stateful_functions: Vec::new(),
+            stateless_functions: Vec::new(),
             slow_ms: 0,
             log_statements: false,
             workers: 1,

@@ -10,6 +10,7 @@
 //! Invariant (R12): a response leaves its server's node only if the [`Gate`] lets it, asked *after*
 //! PostgreSQL produced the response.
 
+mod catalog;
 mod client;
 mod console;
 pub mod error;

@@ -211,11 +211,11 @@ pub const STATEMENTS_SWEPT: usize = 1_000;
 /// Bytes of a text with unknown code that are searched for the settings it makes.
 pub const CODE_READ_MAX: usize = 64 * 1024;
 
-/// The same for one call of `set_config`.
-pub const CALL_READ_MAX: usize = 200;
+/// The same for one call of `set_config`, or one `EXECUTE`.
+pub const CALL_READ_MAX: usize = 2_000;
 
 /// Settings that functions of a database, or the code of a transaction, may name. The gateway reads
-/// them after the code has run; with more, it resets all settings, or pins the client.
+/// them after the code has run; with more, it pins the client.
 pub const SETTINGS_IN_CODE_MAX: usize = 64;
 
 /// Idle connections that are searched for one that has the client's settings.
@@ -253,9 +253,6 @@ pub const THREAD_WAIT: Duration = Duration::from_secs(5);
 /// How long opening a server connection, or a lookup on another node, may take at the first try.
 /// Dialling does not count.
 pub const OPEN_WAIT: Duration = Duration::from_secs(5);
-
-/// How long a connected server may take to list a database's functions.
-pub const CATALOG_WAIT: Duration = Duration::from_secs(60);
 
 /// How long a server may take to answer the gateway's own queries about its session and catalog. A
 /// client's request waits meanwhile.
@@ -309,12 +306,6 @@ pub const RIGHTS_WAIT: Duration = Duration::from_millis(500);
 /// Roles that a thread remembers.
 pub const ROLES_MAX: usize = 10_000;
 
-/// How old the known functions of a database may be when a connection is opened, in milliseconds.
-pub const FUNCTIONS_AGE_MS: u64 = 10_000;
-
-/// The same when no connection is opened for a long time, and for facts about all tables.
-pub const FUNCTIONS_OLD_MS: u64 = 60_000;
-
 /// Server connections that a thread tracks before closed ones are removed.
 pub const FOLLOWED_SWEPT: usize = 256;
 
@@ -357,8 +348,6 @@ pub const HELD_MAX: usize = 256 * 1024;
 /// itself holds back as many, so that no client waits longer for a row.
 pub const HELD_READ_MAX: usize = 8 * 1024;
 
-/// How old the known functions may be after a statement has called an unknown one, in milliseconds.
-pub const FUNCTIONS_UNKNOWN_AGE_MS: u64 = 1_000;
 /// Milliseconds between two warnings to a client about a replica that is later than its contract
 /// allows.
 pub const WARN_AGAIN_MS: u64 = 60_000;
@@ -368,9 +357,6 @@ pub const CONSUMERS_WAIT_MAX: Duration = Duration::from_secs(300);
 /// How long the reader of a slot waits until a new writer has checked whether the slot lacks
 /// changes. The writer checks each second.
 pub const SLOT_JUDGED_WAIT: Duration = Duration::from_secs(10);
-
-/// How long the gateway waits for more DDL from a client, before it reads the catalog.
-pub const NEXT_DDL_WAIT: Duration = Duration::from_millis(5);
 
 /// How long the gateway searches one server for the process that a client wants to signal.
 pub const PROCESS_SEARCH_WAIT: Duration = Duration::from_secs(2);
@@ -444,13 +430,60 @@ pub const FLOOR_STREAM_WAIT: Duration = Duration::from_secs(1);
 /// Bytes of a message on such a stream. The longest one lists databases.
 pub const FLOOR_MESSAGE_MAX: usize = 1 << 20;
 
-/// Definitions and their dependencies that are searched for code that only the writer may run. With
-/// more, the writer answers all fresh reads of the database.
-pub const DEFINITIONS_MAX: usize = 200_000;
+/// Texts whose reach an account remembers.
+pub const ANALYSED_MAX: usize = 4_096;
 
-/// After a read of these, the next one waits so many times as long as that read took. The pause
-/// doubles with each read that is outdated at its end.
-pub const DEFINITIONS_PAUSE_TIMES: u32 = 10;
+/// Bytes of a transaction's texts that are kept in case definitions change. Further texts may then have
+/// done anything.
+pub const TEXTS_BYTES_MAX: usize = 256 * 1024;
 
-/// The longest such pause.
-pub const DEFINITIONS_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The room for them that an idle connection keeps.
+pub const TEXTS_BYTES_KEPT: usize = 8 * 1024;
+
+/// Changed objects that a client's own connection reads. More get a connection of their own.
+pub const CATALOG_FEW_MAX: usize = 200;
+
+/// Objects of a database in which it also searches for changes, and that one query names.
+pub const CATALOG_SMALL_MAX: usize = 5_000;
+
+/// Once a read of the catalog has taken this long, clients go on beside it.
+pub const CATALOG_PATIENCE: Duration = Duration::from_millis(100);
+
+/// The same for the first read, and for statements that may go to a replica.
+pub const CATALOG_FIRST_WAIT: Duration = Duration::from_secs(1);
+
+/// How often a client that waits for a catalog looks at its pool.
+pub const CATALOG_LOOK: Duration = Duration::from_millis(5);
+
+/// After a read, the next one waits so many times as long as that read took.
+pub const CATALOG_PAUSE_TIMES: u32 = 10;
+
+/// The longest such pause. A quiet time is credited up to the same length.
+pub const CATALOG_PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// How long a read waits for a lock on a system catalog, as that of `VACUUM FULL`.
+pub const CATALOG_LOCK_WAIT_MS: u64 = 1_000;
+
+/// The pause after a failed read.
+pub const CATALOG_AGAIN: Duration = Duration::from_secs(5);
+
+/// Reads that a thread begins each second without a client's need.
+pub const CATALOG_REFRESHES_MAX: usize = 2;
+
+/// How old a catalog may be where no journal reports changes: in a follower, or with an older writer.
+pub const CATALOG_AGE: Duration = Duration::from_secs(60);
+
+/// The same after a statement has called an unknown function.
+pub const CATALOG_UNKNOWN_AGE: Duration = Duration::from_secs(1);
+
+/// The age of the last read of all objects, which alone finds those that were dropped without a journal.
+pub const CATALOG_SCAN_AGE: Duration = Duration::from_secs(3_600);
+
+/// How long a read waits for the copy of the journal, before it searches for the changes itself.
+pub const JOURNAL_WAIT: Duration = Duration::from_millis(100);
+
+/// The pause before the stream for that copy is opened again.
+pub const JOURNAL_AGAIN: Duration = Duration::from_secs(1);
+
+/// Accounts with series of their own in `/metrics`: each takes about 7 kB. All others share one.
+pub const ACCOUNTS_LISTED_MAX: usize = 64;

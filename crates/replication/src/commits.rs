@@ -12,7 +12,7 @@ use tokio::sync::futures::Notified;
 use tokio::time::{sleep, timeout};
 
 use crate::gate::{Clock, Gate, Verdict};
-use crate::{Aggregator, Level, limits};
+use crate::{Aggregator, Journal, Level, limits};
 
 /// What the writer shows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct Shown {
     /// Databases with a subscription that commits without waiting for standbys. The floor misses
     /// such commits.
     pub asynchronous: Arc<[String]>,
-    /// No commit between this position and `visible` has changed the system catalogs. It may lie
+    /// No commit between this position and `visible` has changed a definition. It may lie
     /// beyond `visible`. `None`: the writer's node is too old to report it.
     pub catalog_changed: Option<Lsn>,
 }
@@ -39,6 +39,7 @@ pub struct Commits {
     term: Term,
     aggregator: Arc<Aggregator>,
     lease: (Arc<Gate>, Clock),
+    journal: Arc<Journal>,
     /// `None` once a commit may have been missed.
     state: Mutex<Option<State>>,
     changed: Notify,
@@ -69,12 +70,18 @@ impl Commits {
         let state = State { scanner, ledger, asynchronous, wanted: fork, replay_awaited: fork };
         let state = Mutex::new(Some(state));
         let (changed, awaited) = (Notify::new(), Notify::new());
-        Arc::new(Self { term, aggregator, lease, state, changed, awaited })
+        let journal = Journal::new(term, fork);
+        Arc::new(Self { term, aggregator, lease, journal, state, changed, awaited })
     }
 
     /// The term.
     pub fn term(&self) -> Term {
         self.term
+    }
+
+    /// The commits that have changed definitions.
+    pub fn journal(&self) -> Arc<Journal> {
+        Arc::clone(&self.journal)
     }
 
     /// The floor for a read that arrived before this call, if it is known at once.
@@ -110,11 +117,11 @@ impl Commits {
     /// What the writer is known to show. `None` if that is unknown for the rest of the term.
     pub fn shown(&self) -> Option<Shown> {
         let state = self.lock();
-        let State { scanner, ledger, asynchronous, .. } = state.as_ref()?;
+        let State { ledger, asynchronous, .. } = state.as_ref()?;
         Some(Shown {
             visible: ledger.visible(),
             asynchronous: Arc::clone(asynchronous),
-            catalog_changed: Some(scanner.catalog_changed()),
+            catalog_changed: self.journal.end(),
         })
     }
 
@@ -218,6 +225,7 @@ impl Commits {
             if let Err(invalid) = scanner.push(start, bytes, |commit| ledger.add(commit)) {
                 return Some(invalid.to_string());
             }
+            scanner.take_changes().into_iter().for_each(|change| self.journal.add(change));
             ledger.scanned_to(scanner.position());
             if scanner.awaits_replay() {
                 *replay_awaited = scanner.position();
@@ -234,6 +242,7 @@ impl Commits {
     /// Grants no more floors in this term.
     pub(crate) fn give_up(&self, why: &str) {
         if self.lock().take().is_some() {
+            self.journal.close();
             tracing::warn!(
                 why,
                 "cannot follow the writer's commits: the writer answers all fresh reads until the \

@@ -99,3 +99,7 @@ pub const SENDER_TIMEOUT: &str = "10s";
 
 /// Longest answer that is fetched for a walreceiver in advance: a history of 100,000 timelines.
 pub const PREFETCH_BYTES_MAX: usize = 8 << 20;
+
+/// Memory for recent changes of definitions: thousands of commits. A gateway that has missed more searches
+/// its catalogs for them.
+pub const JOURNAL_BYTES_MAX: usize = 128 * 1024;

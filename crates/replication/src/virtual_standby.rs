@@ -160,6 +160,7 @@ impl VirtualStandby {
             crate::sabotage::flush_slowly(bytes).await;
             let Some(is_asked) = self.take_all(&mut splitter, bytes)? else { return Ok(()) };
             let quorum = *released.borrow_and_update();
+            let quorum = self.within_scan(quorum);
             let quorum = if self.aggregator.is_withheld() { Quorum::default() } else { quorum };
             let repeats = timer.is_elapsed();
             if repeats {
@@ -190,6 +191,15 @@ impl VirtualStandby {
                 () = &mut timer => {}
             }
         }
+    }
+
+    /// Gateways must learn of DDL before anybody can use it. A standby with a WAL sender of its own may
+    /// confirm a commit before this stream has brought it.
+    fn within_scan(&self, quorum: Quorum) -> Quorum {
+        let scanned = self.commits.as_ref().and_then(|commits| commits.next_position());
+        let positions = [quorum.write, quorum.flush, quorum.apply];
+        let [write, flush, apply] = positions.map(|position| position.min(scanned.or(position)));
+        Quorum { write, flush, apply, ..quorum }
     }
 
     /// Whether a commit may wait for the difference. Each report wakes the WAL sender.

@@ -327,24 +327,24 @@ impl Snapshot {
 
     fn gateway(&self, out: &mut Out<'_>) -> fmt::Result {
         let gateway = &self.gateway;
+        let accounts = gateway.bounded();
         out.one(
             &gauge("quorate_gateway_clients", "Clients connected to this node's gateway."),
             gateway.clients as f64,
         )?;
         // All accounts have the same counters.
-        let names =
-            gateway.accounts.first().map(|a| a.counters.keys().copied().collect::<Vec<_>>());
+        let names = accounts.first().map(|a| a.counters.keys().copied().collect::<Vec<_>>());
         for name in names.unwrap_or_default() {
             let metric = format!("quorate_gateway_{name}");
             let help = format!("{name} in SHOW COUNTERS of the gateway's console.");
             let mut all = out.0.encode_descriptor(&metric, &help, None, MetricType::Counter)?;
-            for account in &gateway.accounts {
+            for account in &accounts {
                 let labels: &Labels<'_> = &account_labels(account);
                 let value = account.counters.get(name).copied().unwrap_or_default();
                 all.encode_family(&labels)?.encode_counter::<NoLabelSet, u64, u64>(&value, None)?;
             }
         }
-        let to_writer = gateway.accounts.iter().flat_map(|account| {
+        let to_writer = accounts.iter().flat_map(|account| {
             account.to_writer.iter().map(|(because, n)| {
                 let [database, user] = account_labels(account);
                 (vec![database, user, ("because", *because)], *n as f64)
@@ -357,7 +357,7 @@ impl Snapshot {
             ),
             to_writer,
         )?;
-        let connections = gateway.accounts.iter().flat_map(|account| {
+        let connections = accounts.iter().flat_map(|account| {
             account.pools.iter().flat_map(move |(node, pool)| {
                 let busy = pool.busy();
                 let counts = [("idle", pool.idle), ("busy", busy), ("waiting", pool.waiting)];
@@ -374,7 +374,7 @@ impl Snapshot {
             ),
             connections,
         )?;
-        let pinned = gateway.accounts.iter().flat_map(|account| {
+        let pinned = accounts.iter().flat_map(|account| {
             account.pools.iter().map(move |(node, pool)| {
                 let [database, user] = account_labels(account);
                 (vec![database, user, ("server", node.as_str())], pool.pinned as f64)
@@ -385,7 +385,7 @@ impl Snapshot {
         let name = "quorate_gateway_transaction_seconds";
         let help = "Duration of transactions, from the first request to the last answer.";
         let mut all = out.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
-        for account in &gateway.accounts {
+        for account in &accounts {
             for part in ["writer", "replica"] {
                 let mut sum = Latency::default();
                 let routes = account.routes.iter().filter(|r| r.part == part);

@@ -7,6 +7,7 @@ use quorate_core::Lsn;
 use quorate_core::fresh::Commit;
 use quorate_core::replay::WalOrigins;
 
+use crate::definitions::{DefinitionChange, Definitions};
 use crate::event::{COMMIT, COMMIT_PREPARED};
 use crate::limits::RECORD_KEPT_MAX;
 use crate::origins::OriginCounter;
@@ -22,7 +23,8 @@ const LAST_OPERATION: u8 = 0x60;
 #[derive(Debug)]
 pub struct CommitScanner {
     reader: Reader,
-    catalog_changed: Lsn,
+    definitions: Definitions,
+    changes: Vec<DefinitionChange>,
     awaits_replay: bool,
     origins: OriginCounter,
 }
@@ -31,7 +33,13 @@ impl CommitScanner {
     /// Reports the commits that begin at `from` or later.
     pub fn new(from: Lsn, segment_bytes: u64) -> Self {
         let reader = Reader::from_page(from, segment_bytes);
-        Self { reader, catalog_changed: from, awaits_replay: false, origins: OriginCounter::new() }
+        Self {
+            reader,
+            definitions: Definitions::new(),
+            changes: Vec::new(),
+            awaits_replay: false,
+            origins: OriginCounter::new(),
+        }
     }
 
     /// The position of the next byte to push. The first one is that of a page.
@@ -39,10 +47,9 @@ impl CommitScanner {
         self.reader.position()
     }
 
-    /// The end of the last commit that changed the system catalogs of any database, or else the
-    /// position where the scan began.
-    pub fn catalog_changed(&self) -> Lsn {
-        self.catalog_changed
+    /// The changes of definitions in the last bytes.
+    pub fn take_changes(&mut self) -> Vec<DefinitionChange> {
+        std::mem::take(&mut self.changes)
     }
 
     /// Whether the last bytes had a commit that waits for its replay on standbys.
@@ -70,10 +77,14 @@ impl CommitScanner {
         }
         let mut unknown = Ok(());
         self.awaits_replay = false;
+        self.changes.clear();
         let _ = self.reader.push(bytes, &mut |record| match commit(&record) {
             Ok(commit) => {
-                if record.changes_catalog {
-                    self.catalog_changed = self.catalog_changed.max(record.end);
+                if let Some(event) = &record.catalog
+                    && let Some((database, objects)) = self.definitions.after(event, record.magic)
+                    && let Some(Commit { end, xid, .. }) = commit
+                {
+                    self.changes.push(DefinitionChange { end, xid, database, objects });
                 }
                 self.origins.add(&record);
                 self.awaits_replay |= record.awaits_replay;
@@ -148,13 +159,13 @@ mod tests {
             wal.record((COMMIT.0, COMMIT.1 | crate::event::FLAG), xid, &[], &data).1
         };
         // A database and one invalidation, then only a subtransaction.
-        let changed = commit(5, &[0b1001, 5, 1663, 1, 0, 0, 0, 0]);
+        let changed = commit(5, &[0b1001, 5, 1663, 1, 0xFEFE_FEFE, 5, 20_000, 0]);
         commit(6, &[0b10, 1, 7]);
         wal.commit(8, Time(0));
         let mut scanner = CommitScanner::new(wal.begin(), SEGMENT);
-        assert_eq!(scanner.catalog_changed(), wal.begin());
         scanner.push(wal.begin(), wal.bytes(), drop).unwrap();
-        assert_eq!(scanner.catalog_changed(), changed);
+        let change = DefinitionChange { end: changed, xid: 5, database: 5, objects: vec![20_000] };
+        assert_eq!(scanner.take_changes(), [change]);
     }
 
     #[test]

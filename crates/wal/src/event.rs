@@ -3,6 +3,7 @@
 use quorate_core::Lsn;
 
 use crate::Time;
+use crate::definitions::CatalogEvent;
 use crate::reader::{CHECKSUM_AT, RECORD_HEADER, field, position};
 
 /// What a record means for a restore.
@@ -110,6 +111,7 @@ pub(crate) const PREPARE: Kind = (1, 0x10);
 pub(crate) const ABORT: Kind = (1, 0x20);
 pub(crate) const COMMIT_PREPARED: Kind = (1, 0x30);
 pub(crate) const ABORT_PREPARED: Kind = (1, 0x40);
+const FILE_CREATE: Kind = (2, 0x10);
 pub(crate) const DATABASE_DROP: Kind = (4, 0x20);
 pub(crate) const TABLESPACE_CREATE: Kind = (5, 0x00);
 pub(crate) const TABLESPACE_DROP: Kind = (5, 0x10);
@@ -124,7 +126,7 @@ pub(crate) const GLOBAL: u32 = 1664;
 pub(crate) const FLAG: u8 = 0x80;
 
 /// The pages of PostgreSQL 18 begin with this number, those of older versions with a lower one.
-const MAGIC_18: u16 = 0xD118;
+pub(crate) const MAGIC_18: u16 = 0xD118;
 
 /// A complete record, as far as the reader kept it.
 pub(crate) struct Raw<'a> {
@@ -150,7 +152,8 @@ pub(crate) fn is_switch(header: &[u8]) -> bool {
 pub(crate) fn is_decoded(header: &[u8]) -> bool {
     kind(header).is_some_and(|kind| {
         [COMMIT.0, TABLESPACE_CREATE.0].contains(&kind.0)
-            || [RESTORE_POINT, HEAP2_REWRITE, HEAP_DELETE, HEAP_INPLACE].contains(&kind)
+            || [RESTORE_POINT, FILE_CREATE, HEAP2_REWRITE, HEAP_DELETE, HEAP_INPLACE]
+                .contains(&kind)
     })
 }
 
@@ -184,11 +187,14 @@ pub(crate) fn decode(raw: &Raw<'_>) -> Option<Event> {
     }
 }
 
-/// Whether a record commits a change of the system catalogs. Such a commit lists the cached
-/// definitions that other sessions must drop (`XACT_XINFO_HAS_INVALS`).
-pub(crate) fn changes_catalog(raw: &Raw<'_>) -> bool {
+pub(crate) fn catalog_event(raw: &Raw<'_>) -> Option<CatalogEvent> {
     const HAS_INVALIDATIONS: u32 = 1 << 3;
-    is_commit_with(raw, HAS_INVALIDATIONS)
+    if kind(raw.bytes) == Some(FILE_CREATE) {
+        // The tablespace and the database come first.
+        return raw.layout()?.main.skip(8)?.u32().map(CatalogEvent::File);
+    }
+    let read = || raw.invalidations().unwrap_or(CatalogEvent::Unreadable);
+    is_commit_with(raw, HAS_INVALIDATIONS).then(read)
 }
 
 /// Whether the record is a commit at `synchronous_commit = remote_apply`.
@@ -272,6 +278,22 @@ impl Raw<'_> {
             xids.push(data.u32()?);
         }
         Some(())
+    }
+
+    /// For a commit that has invalidations.
+    fn invalidations(&self) -> Option<CatalogEvent> {
+        let mut data = self.layout()?.main;
+        let parts = data.skip(8)?.u32()?;
+        let has = |bit: u32| parts & (1 << bit) != 0;
+        data.skip(if has(0) { 8 } else { 0 })?;
+        // Lists of subtransactions, of files and of statistics.
+        let statistic = if self.magic >= MAGIC_18 { 16 } else { 12 };
+        for (_, bytes) in [(1, 4), (2, 12), (8, statistic)].into_iter().filter(|(b, _)| has(*b)) {
+            let count = data.u32()? as usize;
+            data.skip(count.checked_mul(bytes)?)?;
+        }
+        let invalidations = (0..data.u32()?).map(|_| data.take()).collect::<Option<_>>()?;
+        Some(CatalogEvent::Commit { invalidations, is_permanent: has(2) || has(4) })
     }
 
     /// Reads `xl_heap_rewrite_mapping`, and names the file as `LOGICAL_REWRITE_FORMAT` does.

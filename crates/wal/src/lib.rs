@@ -15,6 +15,7 @@
 //! matter for that, whose layout is that of `xlogrecord.h` and `xact.h` in PostgreSQL 15 to 18.
 
 mod commits;
+mod definitions;
 mod early;
 mod event;
 pub mod limits;
@@ -28,6 +29,7 @@ pub mod tail;
 mod time;
 
 pub use commits::CommitScanner;
+pub use definitions::DefinitionChange;
 pub use early::{Advance, Boundary};
 pub use event::{Event, Mapping, Outcome, Patch, Row, Transaction};
 pub use reader::{Invalid, Reader, Record};

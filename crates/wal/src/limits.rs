@@ -7,3 +7,12 @@ pub const RECORD_KEPT_MAX: usize = 16 << 20;
 /// Most WAL between the two records with which `DROP DATABASE` begins. Only one flush of the WAL
 /// lies between them.
 pub const DROP_SPAN_BYTES: u64 = 64 << 20;
+
+/// Objects that are listed for one commit. Reading all definitions costs hardly more than reading these.
+pub const CHANGED_OBJECTS_MAX: usize = 5_000;
+
+/// Temporary tables that are remembered. A change of a forgotten one counts as DDL.
+pub const TEMPORARY_MAX: usize = 50_000;
+
+/// Bits that remember logged files. OIDs are given out in order, so they repeat only after so many.
+pub const FILE_MARKS: usize = 1 << 22;

@@ -12,6 +12,7 @@ use std::ops::ControlFlow;
 use quorate_core::Lsn;
 use quorate_core::limits::WAL_PAGE_BYTES;
 
+use crate::definitions::CatalogEvent;
 use crate::event::{self, Event, Kind, Raw};
 use crate::limits::RECORD_KEPT_MAX;
 
@@ -40,8 +41,7 @@ pub struct Record {
     pub(crate) kind: Kind,
     /// The version of the WAL's format.
     pub(crate) magic: u16,
-    /// Whether it is a commit that may have changed the system catalogs.
-    pub(crate) changes_catalog: bool,
+    pub(crate) catalog: Option<CatalogEvent>,
     /// Whether it is a commit that waits for its replay on standbys.
     pub(crate) awaits_replay: bool,
 }
@@ -273,7 +273,7 @@ impl Reader {
             kind: event::kind(kept).unwrap_or_default(),
             magic,
             event: event::decode(&raw),
-            changes_catalog: event::changes_catalog(&raw),
+            catalog: event::catalog_event(&raw),
             awaits_replay: event::awaits_replay(&raw),
         };
         self.record.read = 0;

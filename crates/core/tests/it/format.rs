@@ -89,6 +89,8 @@ const NEWER: &[(&str, &str)] = &[
     ("gateway::Gateway", "drain_notice_ms"),
     ("gateway::Gateway", "ldap"),
     ("gateway::Gateway", "maps"),
+    ("gateway::Gateway", "stateful_functions"),
+    ("gateway::Gateway", "stateless_functions"),
     ("gateway::Gateway", "tls_min_version"),
     ("gateway::PoolRule", "on_lost_work"),
     ("gateway::PoolSpec", "on_lost_work"),

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use quorate_wire::Error;
 use quorate_wire::frame::{HEADER, body_len, take_cstr};
-use quorate_wire::sql::{self, Access, Script, Verb};
+use quorate_wire::sql::{Access, Script, Verb};
 
 use crate::client::Client;
 use crate::limits;
@@ -27,12 +27,9 @@ pub(crate) struct Peeked {
 
 /// Classifies a text, given the client's settings and the functions of its database.
 pub(crate) fn classify(client: &Client, text: &[u8], whole: bool) -> Script {
-    let functions = client.account.functions();
+    let functions = client.account.catalog.get();
     let options = client.options.dialect.options(&*functions, whole);
-    if options.standard_strings && options.whole {
-        return client.account.shapes.borrow_mut().classify(text, &options);
-    }
-    sql::classify(text, &options)
+    client.account.catalog.classify(text, &options)
 }
 
 /// Examines the next group in a client's stash. `None` until enough of it has arrived.
@@ -40,6 +37,7 @@ pub(crate) fn peek(
     client: &mut Client,
     statements: &mut Statements,
 ) -> Result<Option<Group>, Error> {
+    client.account.catalog.update();
     let input = std::mem::take(&mut client.end.stash);
     let mut peeked = Peeked::default();
     let found = look(client, statements, &input, &mut peeked);
@@ -174,7 +172,7 @@ pub(crate) fn intern(
     statements: &mut Statements,
     (text, types): (&[u8], &[u8]),
 ) -> Rc<Statement> {
-    let functions = client.account.functions();
+    let functions = client.account.catalog.get();
     let options = client.options.dialect.options(&*functions, true);
     let of = client.mark();
     statements.intern((text, types, of), &options)

@@ -9,6 +9,7 @@ mod options;
 pub(crate) mod outcome;
 pub(crate) mod pacing;
 pub(crate) mod planned_work;
+pub(crate) mod reached_code;
 pub(crate) mod sequences;
 pub(crate) mod transaction_times;
 
@@ -36,7 +37,6 @@ use crate::protocol::holdback::Holdback;
 use crate::protocol::partial_message::PartialMessage;
 use crate::protocol::settings::{ENCODING, Settings};
 use crate::protocol::statement_names::StatementNames;
-use crate::protocol::used_names::UsedNames;
 use crate::transaction::{Pin, TransactionState};
 use crate::worker::handle::Handle;
 
@@ -76,6 +76,8 @@ pub(crate) struct Input {
     pub(crate) skipping: Option<Status>,
     /// Cached findings about the current message group.
     pub(crate) peeked: Peeked,
+    /// The version of the definitions by which the fast path has sent it, until a relay has taken over.
+    pub(crate) sent_version: Option<u64>,
 }
 
 /// How a session began.
@@ -93,11 +95,11 @@ pub(crate) struct RecentWork {
     pub(crate) pacing: Pacing,
     /// The beginning of its statement, to be logged if the transaction is slow.
     pub(crate) logged_text: Option<Box<[u8]>>,
-    /// The gateway must read the catalog for this client when its series of DDL ends.
-    pub(crate) defined_code: bool,
-    /// The term of its last writer, and the names that it has used there.
+    /// The term of its last writer, and whether it may have used an unlogged table there.
     pub(crate) writer: Option<Term>,
-    pub(crate) names: Option<Box<UsedNames>>,
+    pub(crate) used_unlogged: bool,
+    /// It has run texts that an outdated catalog has judged.
+    pub(crate) is_unjudged: bool,
 }
 
 /// How the present transaction came to its server.
@@ -175,7 +177,8 @@ impl Client {
     /// Identifies what the meaning of a text depends on: role, database, settings and definitions.
     pub(crate) fn mark(&self) -> u64 {
         let account = Rc::as_ptr(&self.account).addr() as u64;
-        self.settings.mark() ^ self.account.version.get() ^ account.rotate_left(32)
+        let version = self.input.sent_version.unwrap_or_else(|| self.account.version());
+        self.settings.mark() ^ version ^ account.rotate_left(32)
     }
 
     pub(crate) fn pin(&self, why: Pin) {

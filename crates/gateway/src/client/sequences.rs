@@ -8,6 +8,7 @@ use quorate_core::gateway::PoolMode;
 use quorate_wire::backend::Report;
 use quorate_wire::sql::Access;
 
+use crate::catalog::Reach;
 use crate::client::Client;
 use crate::pool::sequence_values::{Drawn, Kept, SequenceUser};
 use crate::pool::server::{Gone, Part, Server};
@@ -81,14 +82,17 @@ pub(crate) async fn prepare(
             client.values.next = Next::Asks(within);
         }
     }
-    let asks = client.values.next != Next::Other || client.account.recalls.get();
+    let asks = client.values.next != Next::Other
+        || client.account.recalls.get()
+        || client.account.catalog.get().may(Reach::RECALLS);
     if asks && has_foreign_values(client, server) { forget(server).await } else { Ok(()) }
 }
 
 /// Whether a session has other values than the last ones of this client, and may forget them. Where
 /// a sequence has a `CACHE` above 1 it may not: the values in the cache would be lost.
 pub(crate) fn has_foreign_values(client: &Client, server: &Server) -> bool {
-    !server.drawn.is_own(sequence_user(client)) && !client.account.functions().gives_ahead
+    !server.drawn.is_own(sequence_user(client))
+        && !client.account.catalog.get().has_cached_sequence()
 }
 
 /// Makes a session forget its sequence values.
@@ -150,7 +154,7 @@ pub(crate) fn forgotten(client: &Client) -> Report {
     let message = "the gateway no longer has this session's last sequence values";
     let detail = "The server connection that held the sequence values has ended, or other clients \
                   use it now.";
-    let hint = match client.account.functions().gives_ahead {
+    let hint = match client.account.catalog.get().has_cached_sequence() {
         true => HINT_WITH_CACHE,
         false => {
             "Use INSERT ... RETURNING, or generate and read a sequence value in one transaction \

@@ -23,7 +23,7 @@ pub(crate) fn may_have_committed(client: &Client, group: &Group) -> bool {
 
 /// Whether the client's database is known to have code by which a read can write.
 pub(crate) fn may_write(client: &Client) -> bool {
-    client.account.functions().has_stable_code
+    client.account.catalog.get().has_stable_code()
 }
 
 /// Whether this error of a repetition leaves the outcome unknown.

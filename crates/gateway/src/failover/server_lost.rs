@@ -213,7 +213,7 @@ async fn outcome(
                 return Outcome::Done(COMMITTED);
             }
             // Writes to foreign tables commit on their own servers, whatever happens here.
-            let elsewhere = block.may_write() && client.account.functions().foreign_tables;
+            let elsewhere = block.may_write() && client.account.catalog.get().has_foreign_tables();
             match committed(worker, client, server, block).await {
                 Outcome::Undone if elsewhere => Outcome::Unknown,
                 outcome => outcome,

@@ -14,6 +14,8 @@ use crate::listener::startup::Refused;
 use crate::pool::account::Account;
 use crate::pool::logins::{Known, check_floor};
 use crate::pool::server::{Answer, Server};
+use crate::protocol::commit_floor;
+use crate::protocol::settings::TEMP_BUFFERS;
 use crate::protocol::settings::{Parameter, Settings};
 use crate::relay::directives;
 use crate::routing::read_only;
@@ -44,6 +46,12 @@ pub(crate) async fn known(
     }
     // A read-only session is always reported as read-only.
     parameters.retain(|(name, _)| !reads_only || !name.ends_with(b"transaction_read_only"));
+    let floor = account.spec().floor;
+    for (name, value) in &mut parameters {
+        if **name == *commit_floor::NAME && commit_floor::is_below(value, floor) {
+            *value = floor.as_str().as_bytes().into();
+        }
+    }
     check_floor(account, &parameters)?;
     let wrong = |(name, value): &Parameter| directives::wrong_value(name, value, worker);
     if let Some(wrong) = parameters.iter().find_map(wrong) {
@@ -56,6 +64,11 @@ pub(crate) async fn known(
     }
     let pairs = how.1.iter().map(|(name, value)| (&name[..], Some(&value[..])));
     let settings = Rc::new(Settings::default()).with(pairs);
+    if settings.get(TEMP_BUFFERS).is_some() {
+        for pool in account.pools() {
+            pool.retire(|server| !server.has_temp_buffers);
+        }
+    }
     let mut server = made(worker, account, &settings, reads_only).await?;
     server.applied = Rc::clone(&settings);
     let mut known =

@@ -146,6 +146,9 @@ impl Times {
     }
 }
 
+/// The database and the role under which accounts are summed up.
+pub(crate) const OTHERS: &str = "(others)";
+
 /// A gateway's counters and timings since it started.
 #[derive(Debug, Clone, Default)]
 pub struct Metrics {
@@ -155,6 +158,8 @@ pub struct Metrics {
     pub accounts: Vec<AccountMetrics>,
     /// Counters of roles that were not used for a long time, by database.
     pub gone: Vec<AccountMetrics>,
+    /// The sum of those that had no series of their own.
+    pub unlisted: Option<AccountMetrics>,
 }
 
 /// The counters and timings of one role in one database.
@@ -172,6 +177,8 @@ pub struct AccountMetrics {
     pub pinned: BTreeMap<&'static str, u64>,
     /// Whether `PAUSE` holds its transactions.
     pub paused: bool,
+    /// Whether it came too late to get series of its own.
+    pub is_unlisted: bool,
     /// Clients that are connected.
     pub clients: u64,
     /// Connected clients that wait for a server connection.
@@ -222,6 +229,15 @@ impl PoolMetrics {
 }
 
 impl Metrics {
+    /// The accounts that have series of their own, and then the sum of all others.
+    pub fn bounded(&self) -> Vec<AccountMetrics> {
+        let mut others = self.unlisted.clone();
+        let (unlisted, listed): (Vec<_>, Vec<_>) =
+            self.accounts.iter().partition(|it| it.is_unlisted);
+        unlisted.into_iter().for_each(|account| account.add_to_others(&mut others));
+        listed.into_iter().cloned().chain(others).collect()
+    }
+
     /// Adds the counters of one thread, or of several.
     pub(crate) fn add(&mut self, more: Vec<AccountMetrics>) {
         for account in more {
@@ -235,6 +251,16 @@ impl Metrics {
 }
 
 impl AccountMetrics {
+    pub(crate) fn add_to_others(&self, others: &mut Option<Self>) {
+        match others {
+            Some(others) => others.add(self.clone()),
+            None => {
+                *others =
+                    Some(Self { database: OTHERS.into(), user: OTHERS.into(), ..self.clone() })
+            }
+        }
+    }
+
     pub(crate) fn add(&mut self, other: AccountMetrics) {
         let sum = |all: &mut BTreeMap<&'static str, u64>, more: BTreeMap<&'static str, u64>| {
             more.into_iter().for_each(|(name, n)| *all.entry(name).or_default() += n);

@@ -1,6 +1,7 @@
 //! The other nodes: what a gateway asks them and does for them.
 
 pub(crate) mod clients;
+pub(crate) mod journals;
 pub mod lookups;
 pub mod outcome;
 pub(crate) mod remote;

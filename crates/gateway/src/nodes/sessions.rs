@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_core::Term;
+use quorate_replication::Journal;
 use quorate_replication::gate::Verdict;
 use quorate_wire::CancelKey;
 use quorate_wire::frame::put;
@@ -17,10 +18,11 @@ use crate::net::local_socket::LocalStream;
 use crate::nodes::clients::{Identity, Login, Signal};
 use crate::nodes::server_messages::{Scan, Then};
 use crate::nodes::stream_header::{self, Lookup, Opening};
-use crate::nodes::wal_waits;
+use crate::nodes::{journals, wal_waits};
 use crate::pool::eviction::Eviction;
 use crate::pool::fence::Fence;
 use crate::pool::server::Part;
+use crate::protocol::exchange::journal_end::put_journal_end;
 use crate::protocol::exchange::{POSITION, PROCESS_ENDED, is_last_message};
 use crate::replication::wal_sender;
 pub use crate::stream::Ended;
@@ -101,6 +103,7 @@ impl Sessions {
                     served = floors::stream::serve(stream, &commits) => served.map(|()| Ended::Client),
                 };
             }
+            Opening::Journal(term) => return Ok(self.journal(stream, term).await),
             Opening::Cancel { key, packet } => {
                 let Some(local) = self.world.local() else {
                     return Ok(Ended::Cancel { forwarded: false });
@@ -194,6 +197,15 @@ impl Sessions {
         Ok(Ended::Refused)
     }
 
+    async fn journal(&self, stream: impl Stream, term: Term) -> Ended {
+        let Some(local) = self.world.local() else { return Ended::Refused };
+        let Some(journal) = journal_of(&local, Part::Writer(term)) else { return Ended::Refused };
+        tokio::select! {
+            () = local.gate.over(term) => Ended::Cut,
+            _ = journals::serve(stream, &journal) => Ended::Client,
+        }
+    }
+
     async fn replication<S: Stream>(&self, client: S, packet: Bytes) -> Result<Ended, Error> {
         let Some(local) = self.world.local() else { return Ok(Ended::Refused) };
         let Some(term) = local.gate.term() else { return Ok(Ended::Refused) };
@@ -227,7 +239,12 @@ impl Sessions {
             }
         };
         let replica = part == Part::Replica;
-        let relay = Relay { world: &*self.world, fence: &fence, replica };
+        let relay = Relay {
+            world: &*self.world,
+            fence: &fence,
+            replica,
+            journal: journal_of(&local, part),
+        };
         let (mut from_server, mut to_server) = tokio::io::split(server);
         let (mut from_client, mut to_client) = tokio::io::split(&mut *client);
         Ok(tokio::select! {
@@ -237,6 +254,11 @@ impl Sessions {
             () = requests(&mut from_client, &mut to_server) => Ended::Client,
         })
     }
+}
+
+fn journal_of(local: &Local, part: Part) -> Option<Arc<Journal>> {
+    let commits = local.commits.as_ref().filter(|it| Part::Writer(it.term()) == part)?;
+    Some(commits.journal())
 }
 
 /// Passes a cancel request on to the local server, unless the backend waits for copies: the cancel
@@ -287,6 +309,7 @@ struct Relay<'a> {
     world: &'a dyn World,
     fence: &'a Fence,
     replica: bool,
+    journal: Option<Arc<Journal>>,
 }
 
 impl Relay<'_> {
@@ -297,6 +320,7 @@ impl Relay<'_> {
         to: &mut (impl AsyncWrite + Unpin),
     ) -> Ended {
         let mut scan = Scan::default();
+        let mut reported_end = None;
         let (mut chunk, mut out) = (vec![0; limits::CHUNK], BytesMut::new());
         loop {
             // A read into `scan.buf` would first fill all its free room with zeros.
@@ -328,6 +352,10 @@ impl Relay<'_> {
                 match stretch.then {
                     Then::Read => break,
                     Then::Ready(len) => {
+                        let end = self.journal.as_ref().and_then(|journal| journal.end());
+                        if std::mem::replace(&mut reported_end, end) != end {
+                            put_journal_end(&mut out, end);
+                        }
                         let token = match self.replica {
                             true => self.fence.ceiling().unwrap_or_default(),
                             false => self.world.acknowledged(),

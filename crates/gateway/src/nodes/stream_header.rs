@@ -29,6 +29,7 @@ const LOGINS: u8 = 13;
 const TERMINATE: u8 = 14;
 const TAKES_CLIENTS: u8 = 15;
 const CRASH: u8 = 16;
+const JOURNAL: u8 = 17;
 /// The different logins of one gateway's clients: 30,000 with the longest names.
 const LOGINS_BYTES_MAX: usize = 4 << 20;
 /// A role's privileges in an answer. Older gateways take a monitor for an ordinary role.
@@ -58,6 +59,8 @@ pub(crate) enum Opening {
     Evict(Eviction),
     /// Asks the writer of this term for floors, again and again. Older gateways close the stream.
     Floors(Term),
+    /// Asks it for its changes of definitions. Older gateways close the stream.
+    Journal(Term),
     /// Asks for the client with this process ID. Older gateways close the stream.
     Identify(u32),
     /// Cancels or terminates that client.
@@ -130,6 +133,11 @@ pub(crate) fn settled(term: Term) -> Bytes {
     frame(SETTLED, &term.0.to_be_bytes())
 }
 
+/// The frame that asks for the changes of definitions in this term.
+pub(crate) fn journal(term: Term) -> Bytes {
+    frame(JOURNAL, &term.0.to_be_bytes())
+}
+
 /// The frame that asks for an idle connection to be closed.
 pub(crate) fn evict(eviction: &Eviction) -> Bytes {
     frame(EVICT, &eviction.encode())
@@ -172,12 +180,13 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Openin
     let invalid = |source| Error::Wire { doing: DOING, source };
     let unknown = || invalid(quorate_wire::Error::Invalid { what: "the purpose of a stream" });
     match kind {
-        WRITER | SETTLED | FLOORS => {
+        WRITER | SETTLED | FLOORS | JOURNAL => {
             let term = body[..].try_into().map_err(|_| unknown())?;
             let term = Term(u64::from_be_bytes(term));
             Ok(match kind {
                 SETTLED => Opening::Settled(term),
                 FLOORS => Opening::Floors(term),
+                JOURNAL => Opening::Journal(term),
                 _ => Opening::Session { part: Part::Writer(term), packet: packet(stream).await? },
             })
         }

@@ -5,24 +5,22 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use quorate_core::NodeId;
 use quorate_core::gateway::{
     Consistency, Gateway, OnLostWork, PoolMode, ReadFrom, SynchronousCommit,
 };
-use quorate_core::{NodeId, Term};
 use quorate_wire::Startup;
 use quorate_wire::backend::Report;
-use quorate_wire::sql::Shapes;
 
+use crate::catalog::local::LocalCatalog;
+use crate::catalog::shared::SharedCatalog;
 use crate::limits;
 use crate::metrics::counters::{Counters, Times};
-use crate::pool::catalog_queries::Bookmark;
 use crate::pool::connections::{Pool, SharedPools};
-use crate::pool::function_catalog::Catalog;
 use crate::pool::logins::{How, Known, Rights};
 use crate::pool::sequence_values::Habits;
-use crate::pool::server::{Answer, Reported, Server};
+use crate::pool::server::{Reported, Server};
 use crate::pool::thread_share::Share;
-use crate::pool::writer_only::WriterOnly;
 use crate::protocol::rejected_writes;
 use crate::protocol::result_limits::Cap;
 use crate::protocol::settings::Settings;
@@ -145,37 +143,15 @@ pub(crate) struct Account {
     refused: RefCell<HashSet<u64>>,
     /// Statements that were slow or large on a replica, and how often the writer is to run each.
     heavy: RefCell<HashMap<u64, u32>>,
-    functions: RefCell<Rc<Catalog>>,
-    /// Where the read of `functions` ended.
-    bookmark: RefCell<Bookmark>,
-    /// Shared by the thread's accounts of this database.
-    writer_only: OnceCell<Rc<WriterOnly>>,
-    /// The names that reach unlogged tables, and the term whose writer has listed them.
-    pub(crate) unlogged: RefCell<(Option<Term>, Answer)>,
-    /// Classified statements. The result depends on `functions`.
-    pub(crate) shapes: RefCell<Shapes>,
-    /// How often `functions` was queried, and which of these queries the present catalog answers.
-    functions_queries: Cell<u64>,
-    functions_answered: Cell<u64>,
-    /// Counts changes of `functions` and of the tables' columns.
-    pub(crate) version: Cell<u64>,
+    pub(crate) catalog: LocalCatalog,
+    /// Counts the DDL of its clients.
+    own_ddl: Cell<u64>,
     pub(crate) counters: Counters,
     pub(crate) times: Times,
-    /// When `functions` was up to date, in milliseconds of the worker's clock.
-    pub(crate) functions_read: Cell<u64>,
-    /// The same for the last scan of all tables. `None`: a scan is due.
-    pub(crate) tables_read: Cell<Option<u64>>,
-    /// When a client last defined code.
-    pub(crate) code_defined: Cell<Option<u64>>,
-    /// Whether clients use `currval` or `lastval`, or functions, default values or views of the
-    /// database do.
+    /// Whether clients use `currval` or `lastval`.
     pub(crate) recalls: Cell<bool>,
     /// After which transactions clients use them.
     pub(crate) habits: Habits,
-    /// Held while functions are read, so that only one connection reads them.
-    pub(crate) reading: tokio::sync::Mutex<()>,
-    /// Held by the one new connection that sends the queries for them with its login.
-    pub(crate) reading_ahead: tokio::sync::Mutex<()>,
     /// Limits the connections that receive its clients' signals for other clients.
     pub(crate) stand_ins: Arc<tokio::sync::Semaphore>,
     /// Recent transactions that continued after their first write, minus those that ended with it.
@@ -189,7 +165,13 @@ pub(crate) struct Account {
 }
 
 impl Account {
-    pub(crate) fn new(database: &str, user: &str, wanted: &Gateway, share: Share) -> Rc<Self> {
+    pub(crate) fn new(
+        database: &str,
+        user: &str,
+        wanted: &Gateway,
+        share: Share,
+        catalog: Arc<SharedCatalog>,
+    ) -> Rc<Self> {
         let spec = Rc::new(Spec::of(wanted, database, user, share));
         Rc::new(Self {
             database: database.into(),
@@ -205,23 +187,12 @@ impl Account {
             rights: Rights::default(),
             refused: RefCell::default(),
             heavy: RefCell::default(),
-            functions: RefCell::default(),
-            bookmark: RefCell::default(),
-            writer_only: OnceCell::new(),
-            unlogged: RefCell::default(),
-            shapes: RefCell::default(),
-            functions_queries: Cell::new(0),
-            functions_answered: Cell::new(0),
+            catalog: LocalCatalog::new(catalog),
             counters: Counters::default(),
             times: Times::default(),
-            version: Cell::new(0),
-            functions_read: Cell::new(0),
-            tables_read: Cell::new(None),
-            code_defined: Cell::new(None),
+            own_ddl: Cell::new(0),
             recalls: Cell::new(false),
             habits: Habits::default(),
-            reading: tokio::sync::Mutex::default(),
-            reading_ahead: tokio::sync::Mutex::default(),
             stand_ins: Arc::new(tokio::sync::Semaphore::new(limits::STAND_INS_MAX)),
             more_follows: Cell::new(0),
             paused: Cell::new(false),
@@ -281,19 +252,6 @@ impl Account {
         Some(Report::error("57014", message).hint(hint))
     }
 
-    pub(crate) fn functions(&self) -> Rc<Catalog> {
-        Rc::clone(&self.functions.borrow())
-    }
-
-    pub(crate) fn writer_only(&self) -> Rc<WriterOnly> {
-        Rc::clone(self.writer_only.get_or_init(Rc::default))
-    }
-
-    /// Lets a new account use what another one knows about their database.
-    pub(crate) fn shares_database_with(&self, other: &Self) {
-        self.writer_only.get_or_init(|| other.writer_only());
-    }
-
     /// Lets a new account balance its pools with those of other threads.
     pub(crate) fn share_pools(&self, pools: Arc<SharedPools>) {
         if self.share.threads > 1 {
@@ -301,47 +259,14 @@ impl Account {
         }
     }
 
-    pub(crate) fn bookmark(&self) -> Bookmark {
-        self.bookmark.borrow().clone()
-    }
-
-    /// Whether the functions are unknown or outdated, or were read at least `age_ms` ago.
-    pub(crate) fn lacks_functions(&self, now: u64, age_ms: u64) -> bool {
-        let read = self.functions_read.get();
-        let lacks_code = self.code_defined.get().is_some_and(|at| read < at && at <= now);
-        lacks_code || self.lacks_tables(now) || now >= read + age_ms
-    }
-
-    /// Whether the next read of the catalog must cover all tables.
-    pub(crate) fn lacks_tables(&self, now: u64) -> bool {
-        let is_old = self.tables_read.get().is_none_or(|at| now >= at + limits::FUNCTIONS_OLD_MS);
-        is_old || !self.functions.borrow().known
-    }
-
     /// Makes clients prepare their statements anew, instead of sharing older ones.
     pub(crate) fn definitions_changed(&self) {
-        self.version.set(self.version.get() + 1);
+        self.own_ddl.update(|count| count + 1);
     }
 
-    /// Numbers a query for functions.
-    pub(crate) fn next_functions_query(&self) -> u64 {
-        self.functions_queries.set(self.functions_queries.get() + 1);
-        self.functions_queries.get()
-    }
-
-    /// Stores the answer to query number `asked`, unless a newer query was answered before.
-    pub(crate) fn set_functions(&self, asked: u64, catalog: Catalog, bookmark: Bookmark) {
-        if asked < self.functions_answered.get() {
-            return;
-        }
-        self.functions_answered.set(asked);
-        *self.bookmark.borrow_mut() = bookmark;
-        if catalog != *self.functions() {
-            // Statements were classified with the old functions.
-            self.definitions_changed();
-            *self.functions.borrow_mut() = Rc::new(catalog);
-            *self.shapes.borrow_mut() = Shapes::default();
-        }
+    /// Changes whenever a text may have another classification, or other types.
+    pub(crate) fn version(&self) -> u64 {
+        self.own_ddl.get() + self.catalog.generation()
     }
 
     /// The pool for a server.
@@ -470,26 +395,5 @@ impl Account {
         }
         startup.set("options", &options);
         startup
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_older_functions_answer_never_replaces_a_newer_one() {
-        let account = Account::new("d", "u", &Gateway::default(), Share::default());
-        let (first, second) = (account.next_functions_query(), account.next_functions_query());
-        let of = |hidden_writes| {
-            let mut catalog = Catalog::default();
-            catalog.hidden_writes = hidden_writes;
-            catalog
-        };
-        account.set_functions(second, of(true), Bookmark::default());
-        account.set_functions(first, of(false), Bookmark::default());
-        assert!(account.functions().hidden_writes);
-        account.set_functions(account.next_functions_query(), of(false), Bookmark::default());
-        assert!(!account.functions().hidden_writes);
     }
 }

@@ -27,6 +27,7 @@ pub(crate) fn account(account: &Account, now: u64) -> AccountMetrics {
         to_writer: to_writer.collect(),
         pinned: Pin::ALL.iter().map(|pin| (pin.label(), 0)).collect(),
         paused: account.paused.get(),
+        is_unlisted: false,
         clients: 0,
         waiting: 0,
         routes: account.times.read(),

@@ -37,15 +37,11 @@ impl Accounts {
     }
 
     pub(crate) fn get(&mut self, database: &str, user: &str, wanted: &Gateway) -> Rc<Account> {
-        let next = self.known.range::<AccountName, _>((database.into(), "".into())..).next();
-        let sibling = next.map(|(_, kept)| Rc::clone(&kept.account));
         let make = || {
-            let account = Account::new(database, user, wanted, self.share);
+            let catalog = self.census.catalogs.of(database);
+            let account = Account::new(database, user, wanted, self.share, catalog);
             account.share_pools(self.census.add((database.into(), user.into())));
             account.paused.set(self.paused.holds(database));
-            if let Some(sibling) = sibling.filter(|sibling| *sibling.database == *database) {
-                account.shares_database_with(&sibling);
-            }
             Kept { account, unused: None }
         };
         let kept = self.known.entry((database.into(), user.into())).or_insert_with(make);
@@ -161,6 +157,28 @@ mod tests {
         other.sweep(0);
         other.sweep(limits::ACCOUNT_KEPT_MS);
         assert!(counted().is_empty(), "no thread has the account");
+    }
+
+    #[test]
+    fn thousands_of_tenants_leave_few_series_and_lose_no_count() {
+        let (census, wanted) = (Arc::<Census>::default(), Gateway::default());
+        let mut accounts = Accounts::new(Share::default(), Arc::clone(&census));
+        let read = |accounts: &Accounts| {
+            let mut metrics = crate::Metrics::default();
+            let all = accounts.all();
+            metrics
+                .add(all.iter().map(|it| crate::pool::account_metrics::account(it, 0)).collect());
+            census.read().complete(&mut metrics);
+            let series = metrics.bounded();
+            (series.len(), series.last().unwrap().counters["logins"], metrics.gone.len())
+        };
+        for tenant in 0..3_000 {
+            count(&accounts.get(&tenant.to_string(), "u", &wanted).counters.logins);
+        }
+        let others = 3_000 - limits::ACCOUNTS_LISTED_MAX as u64;
+        assert_eq!(read(&accounts), (limits::ACCOUNTS_LISTED_MAX + 1, others, 0));
+        accounts.sweep(1);
+        assert_eq!(read(&accounts), (1, others, limits::ACCOUNTS_KEPT + 1));
     }
 
     #[test]

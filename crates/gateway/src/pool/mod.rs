@@ -3,11 +3,9 @@
 pub(crate) mod account;
 pub(crate) mod account_metrics;
 pub(crate) mod accounts;
-pub(crate) mod catalog_queries;
 pub(crate) mod connections;
 pub(crate) mod eviction;
 pub(crate) mod fence;
-pub(crate) mod function_catalog;
 pub(crate) mod logins;
 pub(crate) mod pause;
 mod quota;
@@ -17,4 +15,3 @@ pub(crate) mod sequence_values;
 pub(crate) mod server;
 pub(crate) mod shortage;
 pub(crate) mod thread_share;
-pub(crate) mod writer_only;

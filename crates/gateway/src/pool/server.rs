@@ -2,6 +2,7 @@
 //! own.
 
 mod ahead;
+mod answer;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -10,18 +11,20 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use bytes::{Bytes, BytesMut};
-use quorate_core::{Lsn, NodeId, Term};
+use quorate_core::{NodeId, Term};
 use quorate_wire::backend::{AUTHENTICATION, ERROR, Fields, KEY_DATA, READY, Status};
 use quorate_wire::frame::{self, put, take_cstr};
 use quorate_wire::{CancelKey, Startup};
 
+pub(crate) use self::answer::Answer;
+use crate::catalog::texts::Texts;
 use crate::limits;
 use crate::net::buffered_socket::{End, Io, Scratch};
 use crate::net::wakeup::TaskWaker;
 use crate::pool::connections::Place;
 use crate::pool::fence::Fence;
 use crate::pool::sequence_values::{Drawn, Kept};
-use crate::protocol::exchange::{Cuts, Exchange, Kind, Stop, Undo};
+use crate::protocol::exchange::{Cuts, Exchange, Kind, POSITION, Stop, Undo};
 use crate::protocol::prepared_statements::{Described, Prepared, Statement};
 use crate::protocol::settings::Settings;
 use crate::world::Token;
@@ -29,6 +32,10 @@ use crate::world::Token;
 /// SQL for the ID of the role that a session was opened for.
 pub(crate) const ROLE_ID: &str =
     "pg_catalog.quote_ident(session_user)::pg_catalog.regrole::pg_catalog.oid";
+
+/// SQL for the OID of its database.
+pub(crate) const DATABASE_ID: &str =
+    "(SELECT oid FROM pg_database WHERE datname = current_database())";
 
 const AT_LEISURE: &[u8] = b"SET LOCAL statement_timeout = 0; ";
 
@@ -152,6 +159,9 @@ pub(crate) struct Server {
     pub(crate) pooled: bool,
     /// Its session has state that ends only with it: no other client may get it.
     pub(crate) lasting: bool,
+    /// It may have used a temporary table, after which PostgreSQL lets nobody change `temp_buffers`.
+    pub(crate) has_temp_buffers: bool,
+    pub(crate) texts: Texts,
     /// Whose sequence values its session has.
     pub(crate) drawn: Drawn,
     /// The clients that may use the connection while it is idle.
@@ -217,53 +227,6 @@ impl Gone {
     }
 }
 
-/// The answer to a query of the gateway's own.
-#[derive(Debug, Default)]
-pub(crate) struct Answer {
-    /// Bodies of DataRow messages.
-    pub(crate) rows: Vec<Bytes>,
-    /// The body of an ErrorResponse.
-    pub(crate) error: Option<Bytes>,
-}
-
-impl Answer {
-    /// A column of a row: `None` when it is null or not there.
-    pub(crate) fn column(&self, row: usize, column: usize) -> Option<&[u8]> {
-        let mut body: &[u8] = self.rows.get(row)?.get(2..)?;
-        for i in 0.. {
-            let (len, rest) = body.split_first_chunk::<4>()?;
-            let len = i32::from_be_bytes(*len);
-            let value = usize::try_from(len).ok();
-            if i == column {
-                return rest.get(..value?);
-            }
-            body = rest.get(value.unwrap_or(0)..)?;
-        }
-        None
-    }
-
-    /// A column of the first row, as a WAL position.
-    pub(crate) fn lsn(&self, column: usize) -> Option<Lsn> {
-        str::from_utf8(self.column(0, column)?).ok()?.parse().ok()
-    }
-
-    /// Whether it was cancelled, or ran into a timeout.
-    pub(crate) fn is_cancelled(&self) -> bool {
-        self.has_code("57014")
-    }
-
-    /// Whether it failed with this SQLSTATE.
-    pub(crate) fn has_code(&self, code: &str) -> bool {
-        let fields = self.error.as_ref().and_then(|body| Fields::parse(body).ok());
-        fields.is_some_and(|fields| fields.code() == code)
-    }
-
-    /// The error as a sentence.
-    pub(crate) fn failed(&self) -> Option<String> {
-        self.error.clone().map(|body| Gone::Refused(body).sentence())
-    }
-}
-
 impl Server {
     /// Logs in. The server asks for no password, because only Quorate reaches its socket. So
     /// `send_ahead` may add queries to the startup packet.
@@ -308,6 +271,8 @@ impl Server {
             used: now,
             pooled: false,
             lasting: false,
+            has_temp_buffers: false,
+            texts: Texts::default(),
             drawn: Drawn::default(),
             kept: Kept::default(),
             forced: false,
@@ -360,6 +325,7 @@ impl Server {
                         out.extend_from_slice(&message.body)
                     });
                 }
+                POSITION => self.exchange.take_position(&message.body),
                 READY => return Ok(()),
                 _ => {}
             }
@@ -527,6 +493,7 @@ impl Server {
             && self.control.cancels.get() == 0
             && !self.control.cancel_lost.get()
             && !self.lasting
+            && self.texts.generation().is_none()
             && !self.is_ahead()
     }
 

@@ -1,10 +1,9 @@
 //! Enforces the floor under `synchronous_commit`: no client can set it so low that its own
 //! acknowledged commits could be lost.
 //!
-//! Each text is checked for all ways to set it: `SET`, `SET LOCAL`, `set_config`, an update of
-//! `pg_settings`, the code of `DO` or of a function, and `SET` clauses of `CREATE FUNCTION` and
-//! `ALTER ROLE`. A text may hide the setting, for example in a computed name. Then the gateway
-//! itself waits for a quorum (`relay/quorum_wait.rs`), and raises the value after the transaction.
+//! Programs lower it unasked, so they get no error. A plain `SET` gets the floor as its value. After any
+//! other way, such as `set_config` or a function, the gateway itself waits for a quorum
+//! (`relay/quorum_wait.rs`), and raises the value after the transaction.
 //!
 //! The same check keeps `log_min_messages` under [its ceiling](log_level).
 //!
@@ -15,8 +14,9 @@ use std::rc::Rc;
 use quorate_core::gateway::SynchronousCommit;
 use quorate_core::log_level;
 use quorate_wire::backend::Report;
-use quorate_wire::sql::{Leaves, Script, Verb};
+use quorate_wire::sql::{Leaves, Options, Script, Verb, classify, statements};
 
+use crate::protocol::message::Message;
 use crate::protocol::settings::Settings;
 use crate::transaction::statements::{contains, positions};
 
@@ -35,6 +35,16 @@ pub(crate) enum Lowers {
 }
 
 impl Lowers {
+    /// Whether the text that does so gets an error: no gateway waits for the server's own commits.
+    pub(crate) fn is_rejected(self, sql: &[u8]) -> bool {
+        let Some(all) = statements(sql) else { return self == Self::Logging };
+        let mut objects = all.iter().filter_map(|statement| statement.pieces.get(1));
+        let is_of_server = |word: &[u8]| {
+            word.eq_ignore_ascii_case(b"system") || word.eq_ignore_ascii_case(b"subscription")
+        };
+        self == Self::Logging || objects.any(|(_, span)| is_of_server(span.of(sql)))
+    }
+
     pub(crate) fn report(self, floor: SynchronousCommit) -> Report {
         let floor = floor.as_str();
         let report = Report::error("42501", "permission denied to lower synchronous_commit");
@@ -83,6 +93,35 @@ pub(crate) fn lowers(script: &Script, sql: &[u8], floor: SynchronousCommit) -> O
     })
 }
 
+/// The body of a query or a Parse that is one `SET` below the floor, with the floor as its value.
+#[inline]
+pub(crate) fn raised_message(
+    message: &Message<'_>,
+    floor: impl FnOnce() -> SynchronousCommit,
+) -> Option<Vec<u8>> {
+    let start = match message.tag {
+        b'Q' => 0,
+        b'P' => message.body.iter().position(|byte| *byte == 0)? + 1,
+        _ => return None,
+    };
+    let (name, rest) = message.body.split_at(start);
+    if !rest.trim_ascii_start().get(..3)?.eq_ignore_ascii_case(b"set") || !message.is_whole() {
+        return None;
+    }
+    let sql = rest.split(|byte| *byte == 0).next()?;
+    let (script, floor) = (classify(sql, &Options::default()), floor());
+    let Verb::Set(set) = script.first else { return None };
+    let is_it = script.statements == 1 && set.name.text(sql).eq_ignore_ascii_case(NAME);
+    let value = format!(" {}", floor.as_str());
+    let parts = [
+        name,
+        &rest[..set.value.start as usize],
+        value.as_bytes(),
+        &rest[set.value.end as usize..],
+    ];
+    (is_it && matches!(lowers(&script, sql, floor), Some(Lowers::To(_)))).then(|| parts.concat())
+}
+
 /// The values that a text gives to a setting, with `None` for each that it does not show.
 fn assignments<'a>(
     script: &'a Script,
@@ -105,10 +144,10 @@ fn assignments<'a>(
 
 /// Whether a value bound to a call of `set_config` names one of the two settings.
 pub(crate) fn named_by(values: &[u8], floor: SynchronousCommit) -> Option<Lowers> {
-    if floor != SynchronousCommit::Off && contains(values, NAME) {
-        return Some(Lowers::Unseen);
+    if contains(values, log_level::NAME.as_bytes()) {
+        return Some(Lowers::Logging);
     }
-    contains(values, log_level::NAME.as_bytes()).then_some(Lowers::Logging)
+    (floor != SynchronousCommit::Off && contains(values, NAME)).then_some(Lowers::Unseen)
 }
 
 /// Whether a client asks for a forbidden value when it connects.
@@ -241,7 +280,6 @@ fn is_word(b: u8) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_wire::sql::{Options, classify};
 
     fn judged(sql: &str, floor: SynchronousCommit) -> Option<Lowers> {
         lowers(&classify(sql.as_bytes(), &Options::default()), sql.as_bytes(), floor)

@@ -96,7 +96,7 @@ pub(crate) fn decide<'m>(
         return Ok(if message.tag == b'S' { Step::Send(Request::Sync) } else { Step::Ignore });
     }
     Ok(match (message.tag, query) {
-        (b'Q', Some(script)) => session.query(message, script),
+        (b'Q', Some(script)) => session.query(script),
         (b'P', _) => session.parse(message),
         (b'B', _) => session.bind(message.body)?,
         (b'D', _) => match statement_name(message.body, "a Describe message")? {
@@ -125,10 +125,8 @@ pub(crate) fn decide<'m>(
 
 impl Session<'_> {
     #[inline]
-    fn query<'m>(&self, message: &Message<'m>, script: &'m Script) -> Step<'m> {
-        // `DISCARD`, `DEALLOCATE`, or a comment before them.
-        let is_start = |byte: &u8| !byte.is_ascii_alphabetic() || byte.eq_ignore_ascii_case(&b'd');
-        match self.clears_too_early(script) && message.body.first().is_some_and(is_start) {
+    fn query<'m>(&self, script: &'m Script) -> Step<'m> {
+        match self.clears_too_early(script) {
             true => Step::Wait,
             false => Step::Send(Request::Query(script)),
         }
@@ -190,7 +188,7 @@ impl Session<'_> {
     /// Whether a text drops statements that outstanding answers may refer to.
     fn clears_too_early(&self, script: &Script) -> bool {
         let clears = matches!(script.first, Verb::Discard(_) | Verb::Deallocate(_))
-            || script.leaves.has(Leaves::CLEARS_ALL);
+            || script.leaves.has(Leaves::CLEARS_ALL.with(Leaves::CLEARS_PREPARED));
         clears && self.exchange.owes_end()
     }
 

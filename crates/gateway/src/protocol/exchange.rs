@@ -29,6 +29,7 @@ use pipeline::Pipeline;
 mod copy_data;
 mod cuts;
 mod descriptions;
+pub(crate) mod journal_end;
 mod owed;
 mod pipeline;
 mod process_end;
@@ -108,6 +109,8 @@ pub(crate) struct Seen {
     pub(crate) too_large: Option<TooLarge>,
     /// The server has dropped all its prepared statements, and is about to prepare these.
     pub(crate) forgot: Option<Vec<Coming>>,
+    /// How many single statements it has deallocated.
+    pub(crate) deallocations: usize,
     /// The server has discarded its whole session state.
     pub(crate) discarded: bool,
     /// The gateway's query before a simple query failed. The server ignores the simple query until
@@ -164,6 +167,8 @@ pub(crate) struct Exchange {
     pub(crate) changed_rows: u64,
     /// The WAL position that the server's node sent with the last ReadyForQuery.
     pub(crate) position: Option<Token>,
+    /// See [`journal_end`].
+    pub(crate) journal_end: Option<quorate_core::Lsn>,
     pub(crate) status: Status,
     pub(crate) seen: Seen,
 }
@@ -191,6 +196,7 @@ impl Default for Exchange {
             query_statements: 0,
             changed_rows: 0,
             position: None,
+            journal_end: None,
             status: Status::Idle,
             seen: Seen::default(),
         }
@@ -424,7 +430,7 @@ impl Exchange {
                 return Ok(!ours && self.instead.is_none());
             }
             POSITION => {
-                self.position = seen.and_then(Token::parse);
+                self.take_position(seen.unwrap_or_default());
                 return Ok(false);
             }
             b'A' => return Ok(self.notification(seen)),
@@ -432,6 +438,7 @@ impl Exchange {
                 self.undone = seen == Some(ROLLED_BACK);
                 self.changed_rows = self.changed_rows.saturating_add(seen.map_or(0, changed_rows));
                 self.seen.answered |= !ours;
+                self.seen.deallocations += usize::from(seen == Some(b"DEALLOCATE\0"));
                 if !ours && matches!(seen, Some(b"DEALLOCATE ALL\0" | b"DISCARD ALL\0")) {
                     self.seen.forgot = Some(self.coming().collect());
                     self.seen.discarded |= seen == Some(b"DISCARD ALL\0");

@@ -17,4 +17,3 @@ pub(crate) mod result_limits;
 pub(crate) mod row_description;
 pub(crate) mod settings;
 pub(crate) mod statement_names;
-pub(crate) mod used_names;

@@ -166,6 +166,8 @@ pub(crate) type Parameter = (Box<[u8]>, Box<[u8]>);
 /// The setting that hands a token over to a session.
 pub(crate) const TOKEN: &[u8] = b"quorate.token";
 
+pub(crate) const TEMP_BUFFERS: &[u8] = b"temp_buffers";
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,6 +10,7 @@
 //! fill buffers, and whatever needs a wait leaves [`Relay::run`] as an [`Event`].
 
 mod continuity;
+mod deallocations;
 pub(crate) mod directives;
 mod last_connection;
 mod operator_limits;
@@ -26,6 +27,7 @@ pub(crate) mod to_server;
 mod transaction_id;
 mod usage;
 
+use std::collections::VecDeque;
 use std::io;
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -89,6 +91,8 @@ pub(crate) struct Relay<'a> {
     pub(crate) worker: &'a Rc<Worker>,
     flow: Flow,
     preparer: Preparer,
+    /// The names in the unanswered `DEALLOCATE`s of a text with several statements.
+    deallocated: VecDeque<Box<[u8]>>,
     token_reads: TokenReads,
     preludes: Preludes,
     quorum_wait: QuorumWait,
@@ -116,6 +120,7 @@ impl<'a> Relay<'a> {
         Self {
             flow: Flow::new(pipelining),
             preparer: Preparer::new(server),
+            deallocated: VecDeque::new(),
             token_reads: TokenReads::default(),
             preludes: Preludes::default(),
             quorum_wait: QuorumWait::new(server),
@@ -308,6 +313,7 @@ impl<'a> Relay<'a> {
             let (used, stop) = up?;
             consume(&mut self.client.end.stash, used);
             let ahead = std::mem::take(&mut self.ahead);
+            self.client.input.sent_version = None;
             if !self.server.end.out.starts_with(&ahead) {
                 // The server got something else on the fast path, because a statement has changed
                 // its meaning.

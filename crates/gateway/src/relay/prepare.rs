@@ -5,7 +5,7 @@ pub(crate) mod described_types;
 use std::rc::Rc;
 
 use quorate_wire::backend::Status;
-use quorate_wire::sql::Access;
+use quorate_wire::sql::{Access, Leaves};
 
 use crate::client::{Client, message_group};
 use crate::limits;
@@ -124,7 +124,10 @@ impl Preparer {
             return;
         }
         let statement = Rc::clone(statement);
-        if self.prepared_at(client, server, &statement).is_some()
+        // The catalog may know its functions by now, which saves an inspection after each run.
+        let is_unknown = statement.script.leaves.has(Leaves::UNKNOWN)
+            && server.exchange.status != Status::Failed;
+        if !is_unknown && self.prepared_at(client, server, &statement).is_some()
             || name.is_empty() && server.has_unnamed(&statement)
         {
             return;

@@ -1,26 +1,33 @@
 //! Commits for which PostgreSQL may not wait for standbys at all. The gateway waits in its place,
 //! until a commit quorum holds all WAL of the writer.
 //!
-//! - What the gateway cannot read may have lowered `synchronous_commit`.
+//! - A statement, or code that it reaches, may have lowered `synchronous_commit`.
 //! - `nextval` logs 32 values ahead. A transaction that draws one of those and writes nothing has no
 //!   WAL of its own, and relies on that of another transaction, which may still be open.
+//! - Code that the catalog does not know yet may have done either.
 
 use quorate_wire::backend::Status;
 use quorate_wire::sql::{Leaves, Script, Verb, Why};
 
+use crate::catalog::Reach;
 use crate::client::Client;
 use crate::failover::server_lost::has_begun_block;
-use crate::pool::function_catalog::Catalog;
 use crate::pool::server::{Part, Server};
 use crate::protocol::commit_floor;
+use crate::protocol::exchange::journal_end::has_journal_end;
 use crate::routing::monotonic_reads::skips_copies;
 use crate::transaction::statements::contains;
 use crate::transaction::{Ending, hidden_warnings};
+use crate::worker::catalog_reads;
 use crate::worker::thread::Worker;
 
 /// Holds a server's answers back while they may report such a commit.
 pub(crate) struct QuorumWait {
     reasons: Reasons,
+    /// What the temporary tables and prepared statements of a pinned client reach, which no catalog shows.
+    stored: Reach,
+    /// The catalog's generation when the first of them was made.
+    stored_at: Option<u64>,
     /// The number of stashed bytes of the server that have waited, and may leave.
     cleared: usize,
 }
@@ -28,26 +35,18 @@ pub(crate) struct QuorumWait {
 /// The reasons for such a wait.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Reasons {
-    lowered: Lowered,
+    is_lowered: bool,
+    /// A statement changes rows or calls a function. Queries of monitors must not wait for standbys.
+    runs_code: bool,
     uses_sequence: bool,
     /// See [`hidden_warnings`].
     hides_warnings: bool,
 }
 
-/// Where `synchronous_commit` may be lowered.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Lowered {
-    #[default]
-    Nowhere,
-    InTransaction,
-    /// By a statement that only the server has, which can run for as long as its client is pinned.
-    WhilePinned,
-}
-
 impl QuorumWait {
     pub(crate) fn new(server: &Server) -> Self {
         let reasons = Reasons { hides_warnings: server.hides_warnings(), ..Reasons::default() };
-        Self { reasons, cleared: 0 }
+        Self { reasons, stored: Reach::empty(), stored_at: None, cleared: 0 }
     }
 
     /// How many of the server's next bytes need no further check.
@@ -55,46 +54,66 @@ impl QuorumWait {
         std::mem::take(&mut self.cleared)
     }
 
-    /// Keeps the reasons that outlast a transaction.
     pub(crate) fn next_transaction(&mut self, server: &Server) {
-        let lowered = match self.reasons.lowered {
-            Lowered::WhilePinned => Lowered::WhilePinned,
-            Lowered::Nowhere | Lowered::InTransaction => Lowered::Nowhere,
-        };
-        self.reasons = Reasons { lowered, ..Self::new(server).reasons };
+        self.reasons = Self::new(server).reasons;
     }
 
-    pub(crate) fn may_be(&mut self, lowered: Lowered) {
-        self.reasons.lowered = self.reasons.lowered.max(lowered);
+    /// Records a prepared statement that is too long to be read.
+    pub(crate) fn after_long_statement(&mut self) {
+        self.stored |= Reach::COMMITS_ALONE;
     }
 
     /// Records a statement that is sent.
     pub(crate) fn after(
         &mut self,
-        script: &Script,
-        sql: &[u8],
-        catalog: &Catalog,
+        (script, sql): (&Script, &[u8]),
+        mut reach: Reach,
+        client: &Client,
         server: &Server,
     ) {
-        let runs_code = script.leaves.has(Leaves::UNKNOWN);
+        // The name of the setting may be a parameter of a later `EXECUTE`.
+        let may_name = || script.leaves.has(Leaves::PREPARED) || contains(sql, commit_floor::NAME);
+        if script.sets_unseen || script.configures && may_name() {
+            reach |= Reach::LOWERS_COMMIT;
+        }
         let is_single = script.statements == 1;
-        let may_fire_triggers =
-            !is_single || script.first != Verb::Select && script.because != Why::Transaction;
-        if script.sets_unseen
-            || script.configures && contains(sql, commit_floor::NAME)
-            || catalog.lowers_commits && (runs_code || may_fire_triggers || catalog.hidden_writes)
-        {
-            self.may_be(Lowered::InTransaction);
+        let stores_code = script.leaves.has(Leaves::TEMP.with(Leaves::PREPARED))
+            || reach.intersects(Reach::TEMP | Reach::HANDLE)
+            || client.is_pinned() && server.has_temp_buffers && client.transaction.defines();
+        if stores_code {
+            self.stored |= reach;
+            let generation = client.account.catalog.generation();
+            if *self.stored_at.get_or_insert(generation) != generation
+                && script.leaves.has(Leaves::PREPARED)
+            {
+                reach |= client.account.catalog.get().all;
+            }
         }
-        if script.leaves.has(Leaves::PREPARED) && (script.configures || script.sets_unseen) {
-            self.may_be(Lowered::WhilePinned);
-        }
-        // These return only values that they have written to a row.
-        let stores = is_single && matches!(script.first, Verb::Insert | Verb::Update | Verb::Merge);
-        let draws = script.leaves.has(Leaves::SEQUENCE) || script.because == Why::View;
-        self.reasons.uses_sequence |= draws && !stores;
-        self.reasons.hides_warnings |= hidden_warnings::may_hide(script, sql, server.quiet)
-            || runs_code && catalog.hides_warnings;
+        // These return only values that they have written to the WAL.
+        let logs_values = is_single
+            && matches!(script.first, Verb::Insert | Verb::Update | Verb::Merge)
+            && !reach.contains(Reach::UNLOGGED)
+            && !(server.has_temp_buffers && client.is_pinned());
+        let draws = reach.contains(Reach::SEQUENCE)
+            || script.because == Why::View && reach.contains(Reach::ACTS);
+        let reasons = &mut self.reasons;
+        reasons.is_lowered |= reach.contains(Reach::LOWERS_COMMIT);
+        reasons.uses_sequence |= draws && !logs_values;
+        reasons.hides_warnings |= reach.contains(Reach::HIDES_WARNINGS)
+            || hidden_warnings::may_hide(script, sql, server.quiet);
+        reasons.runs_code |= reach.contains(Reach::VOLATILE)
+            || script.leaves.has(Leaves::UNKNOWN)
+            || !is_single
+            || !matches!(
+                script.first,
+                Verb::Select
+                    | Verb::Show(_)
+                    | Verb::Checkpoint
+                    | Verb::Vacuum
+                    | Verb::Begin(_)
+                    | Verb::Commit { .. }
+                    | Verb::Rollback { .. }
+            );
     }
 
     /// Whether these bytes of the server must wait for a quorum.
@@ -106,27 +125,40 @@ impl QuorumWait {
         server: &Server,
         answer: &[u8],
     ) -> bool {
-        self.reasons != Reasons::default()
-            && self.may_commit_alone(worker, client, server)
+        client.transaction.may_change_data()
+            && self.may_commit_alone(worker, client, server, answer)
             && server.exchange.reports_success(answer)
     }
 
-    #[cold]
-    fn may_commit_alone(&self, worker: &Worker, client: &Client, server: &Server) -> bool {
+    fn may_commit_alone(
+        &self,
+        worker: &Worker,
+        client: &Client,
+        server: &Server,
+        answer: &[u8],
+    ) -> bool {
         let (transaction, exchange) = (&client.transaction, &server.exchange);
         let ending = transaction.progress().ending();
         let is_in_block = exchange.status != Status::Idle && !exchange.is_implicit()
             || has_begun_block(server, transaction);
         let may_commit = !is_in_block || ending.is_some();
-        if !may_commit || !transaction.may_change_data() || server.part == Part::Replica {
+        if !may_commit || server.part == Part::Replica {
             return false;
         }
         // Before a lone COMMIT, the gateway has asked whether the transaction has written. Only a yes
         // is final: the commit itself runs the query of a cursor `WITH HOLD`.
         let has_written = transaction.id().is_some() && ending == Some(Ending::Commit);
-        let Reasons { lowered, uses_sequence, hides_warnings } = self.reasons;
-        let is_lowered = lowered != Lowered::Nowhere && !skips_copies(client);
-        is_lowered || uses_sequence && !has_written || hides_warnings && worker.view().older_writer
+        let Reasons { is_lowered, runs_code, uses_sequence, hides_warnings } = self.reasons;
+        let is_unknown = runs_code
+            && (has_journal_end(answer)
+                || !catalog_reads::has_judged(worker, &client.account, server));
+        let is_lowered = is_lowered
+            || is_unknown
+            || (self.stored | transaction.reach()).contains(Reach::LOWERS_COMMIT);
+        let uses_sequence = uses_sequence || self.stored.contains(Reach::SEQUENCE);
+        is_lowered && !skips_copies(client)
+            || uses_sequence && !has_written
+            || hides_warnings && worker.view().older_writer
     }
 
     /// Waits until the stashed bytes of the server may leave. False if they never may.

@@ -1,16 +1,22 @@
 //! Records what a client's statements do, and sends the gateway's own statements that follow from
 //! this.
 
+use std::sync::atomic::Ordering;
+
 use bytes::BufMut;
 use quorate_wire::backend::Status;
 use quorate_wire::frame::put;
 use quorate_wire::sql::{Deallocate, Leaves, Script, Verb, Why};
 
+use crate::catalog::local::can_reach;
+use crate::catalog::{Code, Reach};
+use crate::client::reached_code;
 use crate::pool::server::Part;
 use crate::protocol::exchange::{Kind, Undo};
 use crate::protocol::prepared_statements::Statement;
+use crate::protocol::settings::TEMP_BUFFERS;
 use crate::relay::{Relay, directives, own_answers};
-use crate::transaction::statements::is_plain;
+use crate::transaction::statements::{contains, is_plain};
 use crate::transaction::{Context, Pin, Request};
 use crate::worker::vacate;
 
@@ -29,37 +35,61 @@ pub(crate) fn frees_names(script: &Script) -> bool {
 
 impl Relay<'_> {
     /// Records what a text does to the transaction, the session and the server connection.
-    pub(crate) fn record_effects(&mut self, script: &Script, sql: &[u8]) {
+    pub(crate) fn record_effects(&mut self, script: &Script, sql: &[u8], types: &[u8]) {
         let on_replica = self.server.part == Part::Replica;
         if on_replica {
             directives::record_requirement(self.worker, self.client, script, sql);
-        } else {
-            self.client.recent.names.get_or_insert_default().add(script, sql);
         }
+        let reach = self.record_reach(script, sql, types);
         let client = &mut *self.client;
-        let catalog = client.account.functions();
+        let catalog = client.account.catalog.get();
         let context = Context {
             on_replica,
             only_reads: client.options.only_reads.is_some(),
             is_readable: client.options.dialect.is_standard(),
-            may_hide_write: catalog.hidden_writes || client.account.was_refused(script.fingerprint),
+            may_hide_write: reach.intersects(Reach::VOLATILE | Reach::ACTS)
+                || client.account.was_refused(script.fingerprint),
             functions: &*catalog,
-            setters: &catalog.makers,
         };
         let requests = client.transaction.after(script, sql, &context);
-        let is_plain = is_plain(script);
-        if !is_plain || catalog.lowers_commits || script.because == Why::View {
-            self.quorum_wait.after(script, sql, &catalog, self.server);
-        }
-        if !is_plain {
+        drop(catalog);
+        self.quorum_wait.after((script, sql), reach, client, self.server);
+        if !is_plain(script) {
             self.record_session_effects((script, sql), requests);
         }
+    }
+
+    pub(super) fn record_reach(&mut self, script: &Script, sql: &[u8], types: &[u8]) -> Reach {
+        if !can_reach(script) {
+            return Reach::empty();
+        }
+        let catalog = &self.client.account.catalog;
+        self.server.texts.add(catalog, script, sql, types);
+        let code = catalog.of(script, sql, types, self.client.options.dialect.is_standard());
+        let reach = code.reach;
+        if !reach.is_empty() {
+            reached_code::record(self.client, self.server, code);
+        }
+        reach
+    }
+
+    /// Records that a statement lowers `synchronous_commit`. The gateway then waits in PostgreSQL's place,
+    /// and raises a value that outlasts the transaction.
+    pub(super) fn record_lowered_commit(&mut self, script: &Script) {
+        let mut reach = Reach::LOWERS_COMMIT;
+        reach.set(Reach::SETTING, script.leaves.has(Leaves::UNKNOWN_SETTING));
+        self.client.transaction.after_code(Code::from(reach));
     }
 
     /// Does what follows from a text that is not plain.
     fn record_session_effects(&mut self, (script, sql): (&Script, &[u8]), requests: Vec<Request>) {
         if self.server.part != Part::Replica && self.client.options.only_reads.is_none() {
             vacate::before(self.worker, self.server.node, script, sql);
+        }
+        if (script.configures || script.statements > 1 || !script.returns_rows)
+            && contains(sql, TEMP_BUFFERS)
+        {
+            self.client.account.catalog.shared.sets_temp_buffers.store(true, Ordering::Relaxed);
         }
         // A new pin may be for nothing: the statement may fail, be rolled back, or get no lock. And
         // a function may drop a temporary table.
@@ -92,6 +122,7 @@ impl Relay<'_> {
         let library = script.statements == 1 && matches!(script.first, Verb::Load);
         self.server.lasting |= leaves.has(Leaves::LASTING) && !library;
         if leaves.has(Leaves::TEMP) {
+            self.server.has_temp_buffers = true;
             // A temporary object may hide a permanent one of the same name. PostgreSQL looks names
             // up again only when a session creates its first temporary object, and another client
             // may have done that.
@@ -99,6 +130,8 @@ impl Relay<'_> {
         }
         if frees_all_names(script) || script.statements > 1 && leaves.has(Leaves::CLEARS_PREPARED) {
             self.flow.barrier_after_group();
+        }
+        if frees_all_names(script) {
             self.server.prepared.doubt_all();
         }
     }

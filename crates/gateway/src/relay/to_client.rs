@@ -174,6 +174,7 @@ impl Relay<'_> {
 
     /// Notes everything else that the server's messages said.
     fn settle_seen(&mut self) {
+        self.settle_deallocations();
         let goes_on = self.settle_end();
         for description in std::mem::take(&mut self.server.exchange.seen.descriptions) {
             described_types::store(self.client, self.server, &description);

@@ -4,14 +4,15 @@
 use bytes::{BufMut, BytesMut};
 use quorate_wire::Error;
 use quorate_wire::backend::{Report, Status};
-use quorate_wire::frame::{HEADER, put};
-use quorate_wire::sql::Script;
+use quorate_wire::frame::{HEADER, put, put_cstr};
+use quorate_wire::sql::{Leaves, Script};
 
+use crate::catalog::Reach;
+use crate::catalog::has_time_constant;
 use crate::client::message_group::{self, Peeked};
 use crate::limits;
 use crate::pool::server::{Part, Unnamed};
-use crate::pool::writer_only::has_time_constant;
-use crate::protocol::commit_floor;
+use crate::protocol::commit_floor::{self, Lowers};
 use crate::protocol::dispatch::{self, Bind, Request, Session, Step};
 use crate::protocol::exchange::{Kind, Undo};
 use crate::protocol::flow::Wait;
@@ -19,7 +20,6 @@ use crate::protocol::group::{Effect, Group};
 use crate::protocol::message::Message;
 use crate::protocol::partial_message::PartialMessage;
 use crate::relay::prepare::described_types::{self, Columns};
-use crate::relay::quorum_wait::Lowered;
 use crate::relay::statement_effects::DEALLOCATE;
 use crate::relay::{Relay, directives, own_answers, prelude, transaction_id};
 
@@ -103,7 +103,8 @@ impl Relay<'_> {
         }
         self.client.input.partial = PartialMessage::new(message.len - message.body.len());
         self.client.input.peeked.query = None;
-        match self.preludes.with_real_pids(self.client, message.tag, message.body) {
+        let raised = || commit_floor::raised_message(message, || self.client.account.spec().floor);
+        match self.preludes.with_real_pids(self.client, message.tag, message.body).or_else(raised) {
             None => self.perform(&step, message, columns)?,
             Some(body) => {
                 let message = Message { len: body.len(), body: &body, ..*message };
@@ -255,7 +256,7 @@ impl Relay<'_> {
             Request::FunctionCall => {
                 self.server.exchange.sent(Kind::Query, false, Undo::Nothing);
                 self.client.transaction.after_function_call();
-                self.quorum_wait.may_be(Lowered::InTransaction);
+                self.client.transaction.after_code(Reach::LOWERS_COMMIT.into());
                 self.flow.end_group();
                 self.pass(message);
             }
@@ -301,13 +302,17 @@ impl Relay<'_> {
         let sql = message.text();
         self.drop_unnamed();
         let floor = self.client.account.spec().floor;
-        if let Some(lowers) = commit_floor::lowers(script, sql, floor) {
-            return self.reject_query(&lowers.report(floor));
+        match commit_floor::lowers(script, sql, floor) {
+            Some(lowers) if lowers.is_rejected(sql) => {
+                return self.reject_query(&lowers.report(floor));
+            }
+            Some(_) => self.record_lowered_commit(script),
+            None => {}
         }
         if let Some(report) = self.rejection(script, sql) {
             return self.reject_query(&report);
         }
-        self.record_effects(script, sql);
+        self.record_effects(script, sql, b"");
         match message.is_whole() {
             true => self.client.transaction.block_reads.after_query(script, sql),
             false => self.client.transaction.block_reads.after_unknown(),
@@ -319,12 +324,18 @@ impl Relay<'_> {
         }
         let deallocates = message.is_whole() && self.deallocates(script, sql);
         let undo = if deallocates { self.frees(script, sql) } else { Undo::Nothing };
+        let has_some = script.statements > 1 && script.leaves.has(Leaves::CLEARS_PREPARED);
+        let replaced =
+            (has_some && message.is_whole()).then(|| self.replace_deallocations(sql)).flatten();
         let in_pipeline = self.server.exchange.lacks_sync();
         self.server.exchange.sent(Kind::Query, false, undo);
         self.flow.end_group();
-        match deallocates {
-            true => put(&mut self.server.end.out, b'Q', |out| out.put_slice(DEALLOCATE)),
-            false => self.pass(message),
+        match replaced {
+            Some(text) => put(&mut self.server.end.out, b'Q', |out| put_cstr(out, &text)),
+            None if deallocates => {
+                put(&mut self.server.end.out, b'Q', |out| out.put_slice(DEALLOCATE))
+            }
+            None => self.pass(message),
         }
         let Self { worker, client, server, flow, .. } = self;
         transaction_id::after_group(worker, client, server, flow, in_pipeline);
@@ -383,18 +394,21 @@ impl Relay<'_> {
             return self.extended(Kind::Bind, message);
         };
         let (script, values) = (&statement.script, bind.values(message));
-        let floor = || self.client.account.spec().floor;
-        if script.configures
-            && let Some(lowers) = commit_floor::named_by(values, floor())
-        {
-            return own_answers::fail(self.server, &lowers.report(floor()));
+        let floor = self.client.account.spec().floor;
+        let named = script.configures.then(|| commit_floor::named_by(values, floor)).flatten();
+        match named.or_else(|| commit_floor::lowers(script, &statement.text, floor)) {
+            Some(Lowers::Logging) => {
+                return own_answers::fail(self.server, &Lowers::Logging.report(floor));
+            }
+            Some(_) => self.record_lowered_commit(script),
+            None => {}
         }
         if let Some(report) = self.rejection(script, &statement.text) {
             return own_answers::fail(self.server, &report);
         }
         let Self { worker, client, server, flow, .. } = self;
         transaction_id::in_pipeline(worker, client, server, flow, script);
-        self.record_effects(script, &statement.text);
+        self.record_effects(script, &statement.text, &statement.types);
         let reads = &mut self.client.transaction.block_reads;
         reads.after_bind(portal, script, &statement.text, &statement.types);
         if reads.is_recording() && (!message.is_whole() || has_time_constant(values)) {
@@ -402,7 +416,7 @@ impl Relay<'_> {
         }
         self.token_reads.after_bind(portal, &statement);
         if script.configures && !message.is_whole() {
-            self.quorum_wait.may_be(Lowered::InTransaction);
+            self.record_lowered_commit(script);
         }
         let is_replaced = self.deallocates_bound(&statement)
             || self.preludes.prepares_with_real_pids(self.client, self.server, name, &statement);

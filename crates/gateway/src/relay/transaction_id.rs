@@ -4,6 +4,7 @@
 use quorate_wire::backend::Status;
 use quorate_wire::sql::Script;
 
+use crate::catalog::Reach;
 use crate::client::Client;
 use crate::pool::server::{Part, Server};
 use crate::protocol::flow::Flow;
@@ -111,8 +112,10 @@ fn query_id(client: &mut Client, server: &mut Server, flow: &mut Flow, query: Id
         IdQuery::Alone | IdQuery::Behind => return server.call_own(FUNCTION, flow),
     };
     // Code that the gateway has not read may have deallocated the query.
-    let hidden = client.account.functions().hidden_code();
-    if !server.asks_xid || transaction.may_leave_state(hidden) {
+    if !server.asks_xid
+        || transaction.has_unknown_code()
+        || transaction.reach().contains(Reach::HANDLE)
+    {
         server.prepare_own(NAME, TEXT);
         server.asks_xid = true;
     }

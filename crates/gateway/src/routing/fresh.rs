@@ -17,10 +17,10 @@ use crate::floors::Source;
 use crate::limits;
 use crate::metrics::route::Because;
 use crate::pool::server::{Part, Server};
-use crate::pool::writer_only;
 use crate::protocol::group::Group;
 use crate::routing::monotonic_reads::skips_copies;
 use crate::routing::read_route::{self, Way};
+use crate::routing::writer_only;
 use crate::worker::replay;
 use crate::worker::thread::Worker;
 use crate::world::{Replica, Token, View};
@@ -52,27 +52,21 @@ pub(crate) fn way(client: &Client, view: &View, worker: &Worker, group: &Group) 
         // As at `strong`, the level counts for more than the choice of a server.
         Way::Nobody => Way::Writer(Because::NotReplayed),
         way @ Way::Writer(_) => way,
-        way @ Way::Replica { .. } => match judge(client, &source) {
-            // The replica's connection will read them.
-            Err(Because::NewDefinitions) if client.account.writer_only().may_read() => way,
-            judged => judged.map_or_else(Way::Writer, |()| way),
-        },
+        way @ Way::Replica { .. } => {
+            judge(worker, client, &source).map_or_else(Way::Writer, |()| way)
+        }
     }
 }
 
 /// Checks by the present definitions that a read reaches no code that only the writer may run.
-fn judge(client: &Client, source: &Source) -> Result<(), Because> {
+fn judge(worker: &Worker, client: &Client, source: &Source) -> Result<(), Because> {
     client.routing.replica.judged_at.set(None);
     // The writer would reject such a client's writes, too.
     if client.options.only_reads.is_some() {
         return Ok(());
     }
     let change = source.catalog_changed().ok_or(Because::NoFloor)?;
-    let writer_only = client.account.writer_only();
-    if !writer_only.knows(change) {
-        return Err(Because::NewDefinitions);
-    }
-    if let Some(because) = writer_only.obstacle(&client.end.stash, &client.statements) {
+    if let Some(because) = writer_only::obstacle(worker, client, change) {
         return Err(because);
     }
     client.routing.replica.judged_at.set(Some(change.lsn));
@@ -141,15 +135,12 @@ pub(crate) async fn admit(
         let source = source(client, &view, worker)?;
         let lsn = source.floor().await.ok_or(Because::NoFloor)?;
         // The definitions may have changed during the waits.
-        let unknown = match judge(client, &source) {
-            Err(Because::NewDefinitions) => source.catalog_changed(),
-            judged => judged.map(|()| None)?,
-        };
-        let change = unknown.map(|change| change.lsn).or(client.routing.replica.judged_at.get());
+        judge(worker, client, &source)?;
+        let change = client.routing.replica.judged_at.get();
         let floor = Token { term: source.term(), lsn: lsn.max(change.unwrap_or_default()) };
-        Ok((floor, source, unknown))
+        Ok((floor, source))
     };
-    let (floor, source, unknown) = match granted.await {
+    let (floor, source) = match granted.await {
         Ok(granted) => granted,
         Err(because) => {
             client.account.put(server);
@@ -168,10 +159,7 @@ pub(crate) async fn admit(
         true => Some(server),
         false => replay::reach(worker, &client.account, server, (floor, deadline)).await,
     };
-    let server = server.ok_or(Because::NotReplayed)?;
-    let Some(change) = unknown else { return Ok((server, source)) };
-    writer_only::read(&client.account, server, (source, change), worker.now());
-    Err(Because::NewDefinitions)
+    Ok((server.ok_or(Because::NotReplayed)?, source))
 }
 
 /// The writer that must show what this server answers to the client's present read, if any must.

@@ -7,3 +7,4 @@ pub(crate) mod monotonic_reads;
 pub(crate) mod named_node;
 pub(crate) mod read_only;
 pub(crate) mod read_route;
+mod writer_only;

@@ -7,15 +7,16 @@ use quorate_wire::frame::put;
 
 use crate::client::Client;
 use crate::limits;
+use crate::pool::account::Account;
 use crate::pool::sequence_values::{Drawn, Kept};
 use crate::pool::server::{Gone, Server};
 use crate::protocol::exchange::{Kind, Undo};
-use crate::worker::cancel;
 use crate::worker::thread::Worker;
+use crate::worker::{cancel, catalog_reads};
 
 /// Lets a server finish a request whose answer nobody wants, and puts it back. If that left state
 /// in the session, the state is cleared before the request runs elsewhere.
-pub(super) async fn finish(client: &Client, mut server: Box<Server>) {
+pub(super) async fn finish(worker: &Worker, client: &Client, mut server: Box<Server>) {
     let account = Rc::clone(&client.account);
     let leaves = leaves_state(client);
     if server.exchange.lacks_sync() {
@@ -29,15 +30,22 @@ pub(super) async fn finish(client: &Client, mut server: Box<Server>) {
         if leaves { clear(&mut server).await } else { Ok(true) }
     };
     if matches!(tokio::time::timeout(limits::FINISH_WAIT, clean).await, Ok(Ok(true))) {
-        account.put(server);
+        put_back(worker, &account, server);
     }
     client.unpin();
 }
 
 /// Whether an abandoned block may have left state in its server's session.
 fn leaves_state(client: &Client) -> bool {
-    let (transaction, hidden) = (&client.transaction, client.account.functions().hidden_code());
-    client.is_pinned() || transaction.changes_settings() || transaction.may_leave_state(hidden)
+    client.is_pinned() || client.transaction.changes_settings() || client.transaction.has_residue()
+}
+
+/// Returns the connection to its pool, unless it may have run code that the catalog lacks.
+pub(super) fn put_back(worker: &Worker, account: &Account, mut server: Box<Server>) {
+    if catalog_reads::has_judged(worker, account, &server) {
+        server.texts.clear();
+        account.put(server);
+    }
 }
 
 /// Clears all state of a server's session; returns whether that succeeded.
@@ -86,6 +94,6 @@ pub(super) async fn leave(worker: &Rc<Worker>, client: &mut Client, mut server: 
         Ok::<_, Gone>(true)
     };
     if matches!(tokio::time::timeout(limits::FINISH_WAIT, clean).await, Ok(Ok(true))) {
-        account.put(server);
+        put_back(worker, &account, server);
     }
 }

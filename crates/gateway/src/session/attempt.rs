@@ -68,7 +68,7 @@ pub(crate) async fn linked(
                 if let Some(source) = &witness
                     && let Err(because) = Box::pin(confirm(&mut relay, group, source)).await
                 {
-                    Box::pin(finish(client, server)).await;
+                    Box::pin(finish(worker, client, server)).await;
                     return Ok(fall_back(client, because));
                 }
                 relay.end_transaction();
@@ -146,12 +146,12 @@ pub(crate) async fn linked(
             Event::Refused(code) => match retry::refused(&mut relay, code, group) {
                 Some(after) => {
                     relay.rewind();
-                    Box::pin(finish(client, server)).await;
+                    Box::pin(finish(worker, client, server)).await;
                     return Ok(after);
                 }
                 None if repeated_read::is_unknown(relay.client, &code) => {
                     relay.rewind();
-                    Box::pin(finish(client, server)).await;
+                    Box::pin(finish(worker, client, server)).await;
                     turn_away(worker, client, group, repeated_read::unknown());
                     return Ok(After::Done);
                 }
@@ -293,6 +293,7 @@ pub(crate) fn link(client: &Client, server: &Server) {
 pub(crate) fn unlink(client: &mut Client) {
     *client.handle.linked.borrow_mut() = None;
     client.statements.commit();
+    client.input.sent_version = None;
 }
 
 /// Puts a connection back after it has served a transaction.

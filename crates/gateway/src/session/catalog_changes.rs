@@ -1,62 +1,212 @@
-//! Decides after a transaction whether the gateway must read the catalog again.
+//! The careful path, for a transaction that may have used definitions which the catalog lacks.
+//!
+//! No inspection could find a custom setting of unknown name, or a connection of `dblink`. So no other
+//! client gets the server connection until the catalog has caught up, and has judged its texts again.
+//! The client has its answer by then. If the read takes long, it goes on with the same connection.
 
-use quorate_wire::sql::Verb;
-use tokio::time::timeout;
+use std::rc::Rc;
 
-use crate::client::Client;
+use quorate_core::gateway::{Consistency, ReadFrom};
+use quorate_wire::sql::Access;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::catalog::Reach;
 use crate::client::message_group::first_text;
+use crate::client::{Client, reached_code};
 use crate::limits;
-use crate::pool::server::{Gone, Server};
-use crate::transaction::definitions::Changes;
-use crate::transaction::{Cleanup, Residue};
-use crate::worker::catalog_reads::learn_functions;
+use crate::pool::server::{Gone, Part, Server, Unnamed};
+use crate::protocol::group::Group;
+use crate::routing::monotonic_reads::skips_copies;
+use crate::worker::catalog_reads::{self, Read, is_recent};
 use crate::worker::thread::Worker;
 
-/// After a transaction: records its changes, and reads the catalog if the cache is too old.
-pub(crate) async fn follow(
-    worker: &Worker,
-    client: &mut Client,
-    server: &mut Server,
-    cleanup: &Cleanup,
-) -> Result<(), Gone> {
-    if cleanup.definitions >= Changes::Columns {
-        client.account.definitions_changed();
-    }
-    if cleanup.definitions >= Changes::Code {
-        client.recent.defined_code = true;
-        // Other clients need not wait for the end of this client's series.
-        client.account.code_defined.set(Some(worker.now()));
-    }
-    if cleanup.definitions == Changes::Everything {
-        client.account.tables_read.set(None);
-    }
-    if client.recent.defined_code && Box::pin(more_follow(client)).await {
-        return Ok(());
-    }
-    let has_residue = cleanup.residue != Residue::None;
-    let (now, age) = match (std::mem::take(&mut client.recent.defined_code), has_residue) {
-        (true, _) => (worker.now(), 0),
-        // The unknown function may be known by now.
-        (false, true) => (worker.now(), limits::FUNCTIONS_UNKNOWN_AGE_MS),
-        (false, false) => (worker.coarse(), limits::FUNCTIONS_OLD_MS),
-    };
-    if client.account.lacks_functions(now, age) {
-        Box::pin(learn_functions(worker, &client.account, server, (now, age))).await?;
-    }
-    Ok(())
+/// How a wait for the catalog has ended.
+enum Waited {
+    UpToDate,
+    /// Nothing is known but what an inspection shows.
+    InVain,
+    /// The client's next request goes first.
+    Postponed,
 }
 
-/// Whether the client's next statement is DDL, too. Waits a moment for that statement.
-async fn more_follow(client: &mut Client) -> bool {
-    let next = async {
-        loop {
-            match first_text(client) {
-                Some((_, script)) => return script.first == Verb::Ddl,
-                None if client.end.stash.len() >= limits::QUERY_SEEN => return false,
-                None if client.end.fill().await.unwrap_or(0) == 0 => return false,
-                None => {}
+/// After a transaction: adds what its texts reach by the definitions that they have used. False if that
+/// is not known yet, and the client must keep its connection.
+#[inline]
+pub(super) async fn judge(
+    worker: &Rc<Worker>,
+    client: &mut Client,
+    server: &mut Server,
+) -> Result<bool, Gone> {
+    if client.transaction.defines() || client.transaction.has_unknown_code() {
+        note_own_changes(worker, client, server);
+    }
+    if !catalog_reads::has_judged(worker, &client.account, server) {
+        let waited = Box::pin(wait(worker, client, server)).await?;
+        let account = Rc::clone(&client.account);
+        account.catalog.update();
+        let catalog = account.catalog.get();
+        let unknown = match waited {
+            Waited::Postponed => {
+                server.texts.doubt();
+                client.recent.is_unjudged = true;
+                return Ok(false);
             }
+            Waited::UpToDate if catalog_reads::may_have_missed(worker, &account, server) => {
+                server.lasting |= catalog.may(Reach::OPAQUE);
+                Reach::LISTED | Reach::ANY_STATEMENT
+            }
+            // Without a journal, nothing shows such a version.
+            Waited::UpToDate if client.recent.is_unjudged => Reach::LISTED,
+            Waited::UpToDate => Reach::empty(),
+            Waited::InVain => catalog.with_unknown(Reach::ANY_STATEMENT),
+        };
+        let mut code = server.texts.judge(&catalog, client.options.dialect.is_standard());
+        code.reach |= unknown;
+        if code.reach.contains(Reach::MEANING) {
+            server.prepared.doubt_all();
         }
+        reached_code::record(client, server, code);
+        client.recent.is_unjudged = false;
+    }
+    server.texts.clear();
+    Ok(true)
+}
+
+/// Outdates the catalog where no journal does so.
+#[cold]
+fn note_own_changes(worker: &Worker, client: &Client, server: &Server) {
+    let account = &client.account;
+    let position = catalog_reads::position(worker, server);
+    let shared = &account.catalog.shared;
+    let is_outdated = if client.transaction.defines() {
+        account.definitions_changed();
+        // A commit that waits for no flush reaches the journal late.
+        position.is_none() || skips_copies(client) && catalog_reads::has(worker, account, position)
+    } else {
+        position.is_none()
+            && (server.part != Part::Replica || worker.view().follows.is_some())
+            && shared.state().last().is_some_and(|it| it.at.elapsed() > limits::CATALOG_UNKNOWN_AGE)
     };
-    timeout(limits::NEXT_DDL_WAIT, next).await.unwrap_or(false)
+    if is_outdated {
+        shared.outdate();
+    }
+}
+
+async fn wait(
+    worker: &Rc<Worker>,
+    client: &mut Client,
+    server: &mut Server,
+) -> Result<Waited, Gone> {
+    let account = Rc::clone(&client.account);
+    let shared = &account.catalog.shared;
+    let position = catalog_reads::position(worker, server);
+    // Any later read sees what the transaction has seen.
+    let needed = shared.state().begun + 1;
+    let mut is_connected = true;
+    loop {
+        let news = shared.news.notified();
+        if catalog_reads::has(worker, &account, position) || shared.state().finished >= needed {
+            return Ok(Waited::UpToDate);
+        }
+        // A read on a replica must not depend on the writer.
+        if server.part == Part::Replica || is_recent(shared.state().failed) {
+            catalog_reads::begin(worker, &account);
+            return Ok(Waited::InVain);
+        }
+        if server.control.is_cut() {
+            client.recent.is_unjudged = true;
+            return Err(Gone::Lost(crate::session::attempt::CUT.to_owned()));
+        }
+        let others_wait = account.pool(server.node).is_awaited() || account.paused.get();
+        let goes_on = can_go_on(worker, client, server);
+        let is_urgent = others_wait || !is_connected || !goes_on && !client.end.stash.is_empty();
+        let read = Read::new(worker, &account);
+        let pauses = !is_urgent
+            && shared.state().pauses_until > Some(Instant::now())
+            && read.as_ref().is_some_and(|read| !is_concerned(client, server, read));
+        if let Some(read) = read.filter(|_| !pauses) {
+            // The query would drop a long unnamed statement.
+            let can_ask = !matches!(server.unnamed, Some(Unnamed::Long));
+            let is_refused = is_recent(shared.state().refused);
+            let is_here = is_refused || can_ask && read.is_short(server);
+            match if is_here { Err(read) } else { read.in_background(true) } {
+                Ok(()) => {}
+                Err(read) if can_ask => read.run(server).await?,
+                Err(_) => return Ok(Waited::Postponed),
+            }
+            continue;
+        }
+        let is_long = shared
+            .reading()
+            .is_some_and(|(began, is_long)| is_long && began.elapsed() >= limits::CATALOG_PATIENCE);
+        if goes_on && (pauses || is_long) {
+            return Ok(Waited::Postponed);
+        }
+        let listens = is_connected && (client.end.stash.is_empty() || !client.end.out.is_empty());
+        tokio::select! {
+            () = news => {}
+            () = sleep(limits::CATALOG_LOOK) => {}
+            is_there = listen(client), if listens => is_connected = is_there,
+        }
+    }
+}
+
+/// Whether the transaction has likely run changed code, which must be read before it changes again.
+fn is_concerned(client: &Client, server: &Server, read: &Read) -> bool {
+    let transaction = &client.transaction;
+    let is_dynamic = transaction.reach().intersects(Reach::ANY_STATEMENT | Reach::ANY_RELATION);
+    !transaction.defines()
+        && (transaction.has_unknown_code() || is_dynamic || read.concerns(server))
+}
+
+/// Sends the rest of an answer, or waits for the next request. False if the client has left.
+async fn listen(client: &mut Client) -> bool {
+    match client.end.out.is_empty() {
+        true => client.end.fill().await.is_ok_and(|bytes| bytes > 0),
+        false => client.end.drain().await.is_ok(),
+    }
+}
+
+/// Whether the client's next request is here, and would get a connection like this one anyway.
+fn can_go_on(worker: &Worker, client: &Client, server: &Server) -> bool {
+    let Some((_, next)) = first_text(client) else { return false };
+    let view = worker.view();
+    let is_held = view.writer.is_none()
+        || view.seeks_quiet
+        || view.draining.is_some()
+        || view.full.is_some()
+        || client.account.paused.get()
+        || client.account.stopped.get()
+        || client.handle.killed.get();
+    let needs_writer =
+        next.access == Access::Write || client.is_pinned() || !may_use_replicas(client);
+    needs_writer
+        && next.directive.is_none()
+        && client.options.only_reads.is_none()
+        && !(is_held || server.forced || client.transaction.changes_settings())
+}
+
+fn may_use_replicas(client: &Client) -> bool {
+    let reads = &client.options.reads;
+    reads.consistency != Consistency::Strong && reads.read_from != ReadFrom::Writer
+}
+
+/// Before a request in a database whose catalog was never read: begins that read. A read that may go to
+/// a replica waits a moment, because only the catalog shows which views need the writer. Returns whether
+/// the request must be classified again.
+pub(super) async fn await_first(worker: &Rc<Worker>, client: &Client, group: &Group) -> bool {
+    let catalog = &client.account.catalog;
+    catalog_reads::begin(worker, &client.account);
+    let waits = group.directive.is_some() || may_use_replicas(client);
+    loop {
+        let news = catalog.shared.news.notified();
+        catalog.update();
+        if catalog.get().is_known {
+            return true;
+        }
+        let Some((began, _)) = catalog.shared.reading().filter(|_| waits) else { return false };
+        if timeout_at(began + limits::CATALOG_FIRST_WAIT, news).await.is_err() {
+            return false;
+        }
+    }
 }

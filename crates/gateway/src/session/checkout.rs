@@ -2,6 +2,7 @@
 
 use std::pin::{Pin, pin};
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use quorate_core::human_readable::seconds;
 use quorate_wire::backend::Report;
 use quorate_wire::sql::Access;
 
+use crate::catalog::Reach;
 use crate::client::outcome::After;
 use crate::client::{Client, planned_work, sequences};
 use crate::failover::no_server::turn_away;
@@ -17,11 +19,12 @@ use crate::limits;
 use crate::pool::server::{Gone, Part, Server};
 use crate::protocol::commit_floor::raised;
 use crate::protocol::group::Group;
-use crate::protocol::settings::Settings;
+use crate::protocol::settings::{Settings, TEMP_BUFFERS};
 use crate::routing::acquire::acquire;
 use crate::routing::{disk_full, monotonic_reads, read_only};
 use crate::session::attempt::unused;
 use crate::session::unlogged_tables;
+use crate::transaction::statements::contains;
 use crate::worker::handle::{Handle, State};
 use crate::worker::server_connection::Acquired;
 use crate::worker::thread::Worker;
@@ -68,6 +71,9 @@ pub(crate) async fn server(
             return Err(After::Done);
         }
     };
+    if server.has_temp_buffers && may_set_temp_buffers(client) {
+        return Err(After::Stale);
+    }
     let made = match settings(client, &mut server).await {
         Ok(()) => sequences::prepare(client, group, &mut server).await.map_err(Unset::Gone),
         unset => unset,
@@ -111,6 +117,15 @@ pub(crate) async fn server(
     }
     warn(worker, client);
     Ok(server)
+}
+
+/// Closing each connection that has used a temporary table would cost every other database dearly.
+fn may_set_temp_buffers(client: &Client) -> bool {
+    let catalog = &client.account.catalog;
+    catalog.shared.sets_temp_buffers.load(Ordering::Relaxed)
+        || catalog.get().may(Reach::TEMP_BUFFERS)
+        || client.settings.get(TEMP_BUFFERS).is_some()
+        || contains(&client.end.stash, TEMP_BUFFERS)
 }
 
 /// A server connection that shows everything the session has written and seen.
@@ -192,9 +207,7 @@ fn warn(worker: &Worker, client: &mut Client) {
 
 /// Applies the client's settings to the server connection.
 pub(crate) async fn settings(client: &mut Client, server: &mut Server) -> Result<(), Unset> {
-    if unlogged_tables::is_new_writer(client, server)
-        && !Box::pin(unlogged_tables::admit(client, server)).await?
-    {
+    if unlogged_tables::is_new_writer(client, server) && !unlogged_tables::admit(client, server) {
         return Err(Unset::Emptied);
     }
     if client.handle.raise.replace(false) {

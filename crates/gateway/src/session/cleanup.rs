@@ -6,6 +6,7 @@ use std::rc::Rc;
 use bytes::{BufMut, BytesMut};
 use quorate_core::gateway::{PoolMode, SynchronousCommit};
 
+use crate::catalog::Reach;
 use crate::client::{Client, history, sequences};
 use crate::limits;
 use crate::pool::sequence_values::Drawn;
@@ -14,6 +15,7 @@ use crate::protocol::commit_floor;
 use crate::protocol::settings::{TOKEN, put_literal};
 use crate::routing::{monotonic_reads, read_only};
 use crate::session::catalog_changes;
+use crate::session::inspection::{fitting, look, put_len};
 use crate::transaction::{
     ChangedSettings, Cleanup, Outcome, Pin, Residue, SettingsToRead, TransactionState, Unlisted,
 };
@@ -29,23 +31,6 @@ pub(crate) enum Next {
     Keep,
 }
 
-/// Lists what code may have left in the session. (The settings that PostgreSQL lists as the
-/// session's include those of a transaction; they are left out.) The query runs under the client's
-/// `search_path`, where anybody may have made operators, so it names PostgreSQL's own.
-const RESIDUE: &[u8] = b"SELECT \
-EXISTS (SELECT FROM pg_catalog.pg_depend \
-WHERE refclassid OPERATOR(pg_catalog.=) 'pg_catalog.pg_namespace'::pg_catalog.regclass \
-AND refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()), \
-EXISTS (SELECT FROM pg_catalog.pg_locks WHERE locktype OPERATOR(pg_catalog.=) 'advisory' \
-AND pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid()), \
-EXISTS (SELECT FROM pg_catalog.pg_listening_channels()), \
-EXISTS (SELECT FROM pg_catalog.pg_cursors), \
-EXISTS (SELECT FROM pg_catalog.pg_prepared_statements WHERE from_sql), \
-(SELECT pg_catalog.string_agg(pg_catalog.lower(name), ',') FROM pg_catalog.pg_settings \
-WHERE source OPERATOR(pg_catalog.=) 'session' AND name OPERATOR(pg_catalog.<>) ALL \
-('{transaction_isolation,transaction_read_only,transaction_deferrable}'::pg_catalog.text[])), \
-pg_catalog.current_setting('synchronous_commit'), session_user";
-
 /// Cleans up after a transaction. Rare futures are boxed, because every waiting client has memory
 /// for the others.
 pub(crate) async fn tidy(
@@ -53,15 +38,15 @@ pub(crate) async fn tidy(
     client: &mut Client,
     server: &mut Server,
 ) -> Result<Next, Gone> {
+    let is_judged = catalog_changes::judge(worker, client, server).await?;
     let has_long = has_long_statement(client, server);
     let pin = client.handle.pin.get();
     let cleanup = client.transaction.at_end(Outcome {
         on_replica: server.part == Part::Replica,
         keeps_sight: client.options.reads.consistency.keeps_sight(),
         pinned: pin.filter(|_| !has_long).map(|_| client.handle.unlisted.get()),
-        hidden_code: client.account.functions().hidden_code(),
     });
-    let next = tidy_up(worker, client, server, cleanup).await;
+    let next = tidy_up(worker, client, server, cleanup, is_judged).await;
     match next {
         Ok(_) => client.transaction = TransactionState::default(),
         // The client's error is built from its transaction and its pin.
@@ -91,6 +76,7 @@ async fn tidy_up(
     client: &mut Client,
     server: &mut Server,
     mut cleanup: Cleanup,
+    is_judged: bool,
 ) -> Result<Next, Gone> {
     let pin = client.handle.pin.get();
     match server.part {
@@ -113,19 +99,18 @@ async fn tidy_up(
     if cleanup.deallocates {
         Box::pin(deallocate_all(server)).await?;
     }
-    if cleanup.inspects || cleanup.settings.changed.resets_all() {
+    if cleanup.inspects.contains(Reach::SETTING) || cleanup.settings.changed.resets_all() {
         all_settings(client, server, &mut cleanup.settings.changed);
     }
     if !cleanup.settings.changed.is_empty() {
         Box::pin(learn(worker, client, server, &cleanup.settings)).await?;
     }
-    if cleanup.residue != Residue::None {
+    if cleanup.residue != Residue::None || cleanup.reach.contains(Reach::HANDLE) {
         // Unknown code may have deallocated prepared statements.
         server.prepared.doubt_all();
     }
-    catalog_changes::follow(worker, client, server, &cleanup).await?;
-    if cleanup.inspects {
-        server.asks_xid = false;
+    if !cleanup.inspects.is_empty() {
+        server.asks_xid &= !cleanup.inspects.contains(Reach::HANDLE);
         Box::pin(look(client, server, &cleanup, pin)).await?;
     }
     let is_unlistable = cleanup.residue == Residue::Unlistable;
@@ -163,14 +148,15 @@ async fn tidy_up(
         client.history.wrote_unreported();
     }
     // The client's own `RESET ALL` may have been bound, but never executed.
-    let needs_reset = had_unlisted || is_unlistable || client.account.functions().makes_others;
-    if cleanup.inspects && needs_reset {
+    let hides_settings =
+        is_judged && cleanup.reach.intersects(Reach::ANY_STATEMENT | Reach::HIDDEN_SETTING);
+    if had_unlisted || is_unlistable || hides_settings {
         Box::pin(reset(server)).await?;
     }
     if (pin.is_some() || cleanup.has_written) && server.part != Part::Replica {
         sequences::note_values(worker, client, server);
     }
-    Ok(Next::Release)
+    Ok(if is_judged { Next::Release } else { Next::Keep })
 }
 
 /// Deallocates what SQL has prepared on a replica, because clients are not pinned there.
@@ -299,24 +285,6 @@ fn reset_parameters(client: &Client, server: &Server, back: &[&[u8]]) -> Vec<u8>
     reset.filter_map(|(name, _)| greeted.login_parameter(name)).flatten().collect()
 }
 
-/// The settings that can follow the client. If some are too long or too many, the client is pinned.
-fn fitting<'a>(
-    client: &Client,
-    server: &Server,
-    found: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
-) -> Vec<(&'a [u8], Option<&'a [u8]>)> {
-    let fits = |(name, value): &(&[u8], Option<&[u8]>)| {
-        let is_new = server.applied.get(name).is_none() && client.settings.get(name).is_none();
-        value.is_none_or(|value| value.len() <= limits::SETTING_LEN_MAX)
-            && !(is_new && client.settings.iter().len() >= limits::SETTINGS_MAX)
-    };
-    let (fitting, others): (Vec<_>, Vec<_>) = found.partition(fits);
-    if !others.is_empty() {
-        client.pin(Pin::Setting);
-    }
-    fitting
-}
-
 /// Reads settings, and of a long value only as much as shows that it is too long. The last column
 /// has those of `reset` that were made again.
 async fn ask(server: &mut Server, names: &[&[u8]], reset: &[&[u8]]) -> Result<Answer, Gone> {
@@ -343,11 +311,6 @@ async fn ask(server: &mut Server, names: &[&[u8]], reset: &[&[u8]]) -> Result<An
         Some(why) => Err(Gone::Lost(format!("cannot read the session's settings: {why}"))),
         None => Ok(answer),
     }
-}
-
-/// The end of a query for a setting: as much of its value as shows that it is too long.
-fn put_len(sql: &mut BytesMut) {
-    sql.put_slice(format!(",true),{})", limits::SETTING_LEN_MAX + 1).as_bytes());
 }
 
 /// Adds a column with those of these settings that the session has made. Names that PostgreSQL does
@@ -390,7 +353,7 @@ async fn keep_floor(
     floor: SynchronousCommit,
 ) -> Result<(), Gone> {
     let value = server.applied.get(commit_floor::NAME).unwrap_or_default();
-    tracing::info!(
+    tracing::debug!(
         user = %client.account.user, database = %client.account.database,
         "a client's code set synchronous_commit to {}, below gateway.synchronous_commit_floor; \
          the gateway raises the setting to that floor", String::from_utf8_lossy(value)
@@ -400,87 +363,5 @@ async fn keep_floor(
     server.ask(sql.as_bytes()).await?;
     server.applied = commit_floor::raised(&server.applied, floor);
     client.settings = commit_floor::raised(&client.settings, floor);
-    Ok(())
-}
-
-/// Looks for state that code may have left; if there is any, the client is pinned. Settings that
-/// the code names follow the client.
-async fn look(
-    client: &mut Client,
-    server: &mut Server,
-    cleanup: &Cleanup,
-    before: Option<Pin>,
-) -> Result<(), Gone> {
-    let functions = client.account.functions();
-    let (role, in_code) = (Box::from(&b"role"[..]), &cleanup.settings_in_code);
-    let named = || [&role].into_iter().chain(&functions.settings).chain(in_code);
-    let mut sql = BytesMut::from(RESIDUE);
-    for name in named() {
-        // All others are in the list of the session's settings.
-        sql.put_slice(
-            b",CASE WHEN 'NO_SHOW_ALL' OPERATOR(pg_catalog.=) ANY (\
-            pg_catalog.pg_settings_get_flags(",
-        );
-        put_literal(&mut sql, name);
-        sql.put_slice(b")) THEN pg_catalog.left(pg_catalog.current_setting(");
-        put_literal(&mut sql, name);
-        put_len(&mut sql);
-        sql.put_slice(b" END");
-    }
-    // `ask_at_leisure` sets `statement_timeout`, which the query would list as the session's. That
-    // does no harm if this setting is known already.
-    let answer = match server.applied.get(b"statement_timeout") {
-        Some(_) => server.ask_at_leisure(&sql).await?,
-        None => server.insist(&sql).await?,
-    };
-    if let Some(why) = answer.failed() {
-        return Err(Gone::Lost(format!("cannot check for leftover session state: {why}")));
-    }
-    if cleanup.unpins {
-        let has_unlisted = client.handle.unlisted.get() != Unlisted::Nothing;
-        client.handle.pin.set(has_unlisted.then_some(Pin::Setting));
-    }
-    let pins = [Pin::Temporary, Pin::Advisory, Pin::Listen, Pin::Cursor, Pin::Prepared];
-    let may_lead = match answer.column(0, 0) == Some(b"t") {
-        true => before != Some(Pin::Temporary),
-        // There may have been a temporary table if the client was pinned: only the first reason is
-        // kept, except that a temporary table replaces the pool's mode.
-        false => before.is_some_and(|pin| pin != Pin::Session),
-    };
-    if may_lead {
-        // Names may now mean temporary tables, or permanent ones again.
-        server.prepared.doubt_all();
-    }
-    for (column, pin) in pins.into_iter().enumerate() {
-        if answer.column(0, column) == Some(b"t") {
-            client.pin(pin);
-        }
-    }
-    let made = answer.column(0, pins.len()).unwrap_or_default();
-    if made.split(|b| *b == b',').any(|name| name == commit_floor::NAME) {
-        let value = answer.column(0, pins.len() + 1);
-        server.applied = server.applied.with([(commit_floor::NAME, value)]);
-        client.settings = client.settings.with([(commit_floor::NAME, value)]);
-    }
-    let known = |name: &[u8]| server.applied.get(name).is_some();
-    let is_other = answer.column(0, pins.len() + 2) != Some(client.account.user.as_bytes());
-    if is_other || made.split(|b| *b == b',').any(|name| !name.is_empty() && !known(name)) {
-        client.pin(Pin::Setting);
-    }
-    // Known settings were read before. PostgreSQL shows a setting as empty if it ended with its
-    // transaction.
-    let values =
-        named().enumerate().map(|(i, name)| (&name[..], answer.column(0, pins.len() + 3 + i)));
-    let begun = &client.account.spec().set;
-    let is_made = |(name, value): &(&[u8], Option<&[u8]>)| {
-        let is_default = match begun.get(name) {
-            Some(default) => value.is_none_or(|value| value == default),
-            None => matches!(value, None | Some(b"" | b"none")),
-        };
-        !known(name) && !is_default
-    };
-    let found = fitting(client, server, values.filter(is_made));
-    server.applied = server.applied.with(found.iter().copied());
-    client.settings = client.settings.with(found);
     Ok(())
 }

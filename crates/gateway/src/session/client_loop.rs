@@ -18,7 +18,7 @@ use crate::session::attempt::{link, linked, protocol, unlink};
 use crate::session::fast_path::{self, Begun, FastPath};
 use crate::session::lost_transactions::after_loss;
 use crate::session::next_group::next;
-use crate::session::{checkout, deferred_block};
+use crate::session::{catalog_changes, checkout, deferred_block};
 use crate::transaction::TransactionState;
 use crate::worker::cut_off::last_word;
 use crate::worker::handle::State;
@@ -38,6 +38,10 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
         };
         if client.handle.killed.get() || planned_work::must_leave(worker, client) {
             return End::Error(Box::new(last_word(worker, &client.handle)));
+        }
+        let is_known = client.account.catalog.get().is_known;
+        if !is_known && Box::pin(catalog_changes::await_first(worker, client, &group)).await {
+            continue;
         }
         let served = if client.block.is_lost() {
             Box::pin(after_loss(worker, client, &group)).await

@@ -14,6 +14,7 @@ use quorate_wire::backend::Status;
 use quorate_wire::frame::{HEADER, body_len, put, take_cstr};
 use quorate_wire::sql::Access;
 
+use crate::catalog::Reach;
 use crate::client::outcome::After;
 use crate::client::{Client, LocalBlock, planned_work, transaction_times};
 use crate::limits;
@@ -28,7 +29,10 @@ use crate::routing::{acquire, fresh, monotonic_reads};
 use crate::session::attempt::{link, release};
 use crate::session::{checkout, unlogged_tables};
 use crate::transaction::statements::is_plain_read;
+use crate::worker::catalog_reads;
 use crate::worker::thread::Worker;
+
+const NEEDS_RECORD: Reach = Reach::STATE.union(Reach::VOLATILE).union(Reach::ACTS);
 
 /// The result of the fast path.
 pub(crate) enum FastPath {
@@ -59,13 +63,15 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client, group: &Grou
     if !is_ordinary(worker, client) {
         return FastPath::GoesOn(None);
     }
+    let version = client.account.version();
     let mut server = match acquire::at_once(worker, client, group) {
         Some(server) => server,
         None => match checkout::server(worker, client, group, None, (0, &[])).await {
             // Settings and functions may have changed during the wait.
             Ok(server)
                 if client.account.was_refused(group.fingerprint)
-                    || !is_ordinary(worker, client) =>
+                    || !is_ordinary(worker, client)
+                    || client.account.version() != version =>
             {
                 return FastPath::GoesOn(Some(server.into()));
             }
@@ -74,14 +80,15 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client, group: &Grou
         },
     };
     let opens_block = client.block.is_deferred() && fresh::witness(client, &server).is_none();
-    if opens_block || !asks.suits(client, &mut server) {
+    let reach = asks.reach(client);
+    if opens_block || reach.intersects(NEEDS_RECORD) || !asks.suits(client, &mut server) {
         return FastPath::GoesOn(Some(server.into()));
     }
     if server.part != Part::Replica {
-        asks.record_names(client);
+        client.recent.used_unlogged |= reach.contains(Reach::UNLOGGED);
     }
     link(client, &server);
-    let passed_on = ask(worker, client, &mut server, asks).await;
+    let passed_on = ask(worker, client, &mut server, asks, version).await;
     *client.handle.linked.borrow_mut() = None;
     if let Err(ahead) = passed_on {
         return FastPath::GoesOn(Some(Begun { server, ahead }));
@@ -130,13 +137,14 @@ impl Asks {
         (is_plain_read(&statement.script) && shared).then_some(Self::Prepared(statement))
     }
 
-    fn record_names(&self, client: &mut Client) {
-        let names = client.recent.names.get_or_insert_default();
-        match (self, &client.input.peeked.query) {
-            (Self::Prepared(statement), _) => names.add(&statement.script, &statement.text),
-            (Self::Query, Some((_, script))) => names.add(script, &client.end.stash[HEADER..]),
-            (Self::Query, None) => {}
-        }
+    fn reach(&self, client: &Client) -> Reach {
+        let stash = &client.end.stash;
+        let (script, sql, types) = match (self, &client.input.peeked.query) {
+            (Self::Prepared(it), _) => (&it.script, &it.text[..], &it.types[..]),
+            (Self::Query, Some((len, script))) => (script, &stash[HEADER..][..*len], &b""[..]),
+            (Self::Query, None) => return NEEDS_RECORD,
+        };
+        client.account.catalog.of(script, sql, types, client.options.dialect.is_standard()).reach
     }
 
     /// Whether this connection needs no preparation for the request.
@@ -158,7 +166,6 @@ impl Asks {
 fn is_ordinary(worker: &Worker, client: &Client) -> bool {
     let account = &client.account;
     let spec = account.spec();
-    let functions = account.functions();
     !client.is_pinned()
         && !planned_work::yields(worker, client)
         && client.options.is_up_to_date(&spec)
@@ -174,9 +181,6 @@ fn is_ordinary(worker: &Worker, client: &Client) -> bool {
         && spec.mode == PoolMode::Transaction
         && spec.rows_max.is_none()
         && spec.bytes_max.is_none()
-        && !account.lacks_functions(worker.coarse(), limits::FUNCTIONS_OLD_MS)
-        && !functions.hidden_writes
-        && !functions.suspect_views
 }
 
 /// Sends the request and passes the answer on. If the relay must continue, returns what was sent.
@@ -185,6 +189,7 @@ async fn ask(
     client: &mut Client,
     server: &mut Server,
     asks: Asks,
+    version: u64,
 ) -> Result<(), BytesMut> {
     let mut asked = None;
     let passed_on = std::future::poll_fn(|cx| {
@@ -198,7 +203,7 @@ async fn ask(
         if !asked.all {
             return Poll::Ready(false);
         }
-        answered(cx, worker, client, server, asked.parsed)
+        answered(cx, worker, client, server, asked.parsed, version)
     });
     let passed_on = passed_on.await;
     let Some(Asked { sent, parsed, .. }) = asked.filter(|asked| asked.sent > 0) else {
@@ -213,6 +218,7 @@ async fn ask(
             }
         }
         ahead.truncate(sent);
+        client.input.sent_version = Some(version);
         return Err(ahead);
     }
     let len = client.end.stash.len();
@@ -274,6 +280,7 @@ fn answered(
     client: &mut Client,
     server: &mut Server,
     parsed: bool,
+    version: u64,
 ) -> Poll<bool> {
     if server.control.is_cut() || server.control.is_silent() || client.account.governed.get() {
         return Poll::Ready(false);
@@ -297,6 +304,8 @@ fn answered(
     let Some(whole) = whole.filter(|whole| {
         server.exchange.position = whole.position;
         fresh::may_leave(client, server)
+            && catalog_reads::has(worker, &client.account, catalog_reads::position(worker, server))
+            && client.account.version() == version
     }) else {
         server.end.stash.extend_from_slice(answer);
         return Poll::Ready(false);

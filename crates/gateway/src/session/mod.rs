@@ -8,6 +8,7 @@ pub(crate) mod cleanup;
 pub(crate) mod client_loop;
 pub(crate) mod deferred_block;
 pub(crate) mod fast_path;
+mod inspection;
 mod interrupted;
 pub(crate) mod lost_transactions;
 pub(crate) mod move_to_writer;

@@ -15,6 +15,7 @@ use crate::pool::server::{Gone, Server};
 use crate::protocol::group::Group;
 use crate::relay::to_server::Needs;
 use crate::routing::{monotonic_reads, read_only};
+use crate::session::abandoned::put_back;
 use crate::session::attempt::{CUT, link, linked, unlink};
 use crate::session::checkout::{Unset, settings};
 use crate::session::cleanup;
@@ -128,7 +129,7 @@ async fn roll_back(
 ) -> Result<Option<Vec<Box<[u8]>>>, Gone> {
     let account = Rc::clone(&client.account);
     // A view may have called code that left state in the session.
-    let looks = block.may_leave_state(account.functions().hidden_code());
+    let looks = block.has_residue();
     let ended = async {
         let again = match block.recording().clone() {
             Recording::Statements { .. } if block.progress().has_failed() => None,
@@ -166,7 +167,7 @@ async fn roll_back(
         client.history.forget_unreported(before);
     }
     if !looks && !client.is_pinned() {
-        account.put(server);
+        put_back(worker, &account, server);
     }
     Ok(again)
 }

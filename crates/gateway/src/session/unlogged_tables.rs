@@ -5,11 +5,10 @@
 
 use quorate_wire::backend::Report;
 
+use crate::catalog::Reach;
 use crate::client::Client;
 use crate::metrics::counters::count;
-use crate::pool::server::{Gone, Part, Server};
-
-const NAMES: &[u8] = include_bytes!("unlogged_tables.sql");
+use crate::pool::server::{Part, Server};
 
 /// Whether this server is another writer than the client's last one.
 #[inline]
@@ -18,27 +17,19 @@ pub(super) fn is_new_writer(client: &Client, server: &Server) -> bool {
 }
 
 /// Whether the session may go on with such a server.
-pub(super) async fn admit(client: &mut Client, server: &mut Server) -> Result<bool, Gone> {
-    let Part::Writer(term) = server.part else { return Ok(true) };
-    let account = &client.account;
-    if let Some(used) = client.recent.names.as_ref().filter(|_| account.spec().closes_on_loss) {
-        if account.unlogged.borrow().0 != Some(term) {
-            let names = server.ask_catalog(NAMES).await?;
-            if let Some(why) = names.failed() {
-                return Err(Gone::Lost(format!("cannot list the unlogged tables: {why}")));
-            }
-            account.unlogged.replace((Some(term), names));
-        }
-        let (_, names) = &*account.unlogged.borrow();
-        if (0..names.rows.len()).any(|row| used.may_have(names.column(row, 0).unwrap_or_default()))
-        {
-            count(&account.counters.failed_unlogged);
-            return Ok(false);
-        }
+pub(super) fn admit(client: &mut Client, server: &Server) -> bool {
+    let Part::Writer(term) = server.part else { return true };
+    let (account, recent) = (&client.account, &mut client.recent);
+    let may_have_used = recent.used_unlogged || recent.is_unjudged;
+    if may_have_used && account.spec().closes_on_loss && account.catalog.get().may(Reach::UNLOGGED)
+    {
+        count(&account.counters.failed_unlogged);
+        return false;
     }
-    client.recent.writer = Some(term);
-    client.recent.names = None;
-    Ok(true)
+    recent.writer = Some(term);
+    recent.used_unlogged = false;
+    recent.is_unjudged = false;
+    true
 }
 
 /// Not `40001`, because a retry of the last transaction alone would find the tables empty.

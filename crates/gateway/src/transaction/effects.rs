@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 
 use quorate_wire::sql::{Deallocate, Leaves, Verb};
 
+use crate::catalog::{Code, Reach};
 use crate::limits;
-use crate::transaction::definitions::{self, Changes};
-use crate::transaction::function_settings::Makes;
+use crate::transaction::definitions;
 use crate::transaction::pin::Pin;
 use crate::transaction::settings::{ChangedSettings, changes_texts};
-use crate::transaction::statements::contains;
 use crate::transaction::{Context, Request, Text};
 
 /// The state that a statement may leave, and the pin for it.
@@ -55,8 +54,8 @@ pub(super) struct Effects {
     /// Custom settings that code names, such as `app.user`.
     pub(super) settings_in_code: BTreeSet<Box<[u8]>>,
     pub(super) residue: Residue,
-    /// The effect of DDL on the gateway's cache of the catalog.
-    pub(super) definitions: Changes,
+    pub(super) reach: Reach,
+    pub(super) defines: bool,
     pub(super) discard: Discard,
     /// A setting or a new object may give the same text another meaning than for other clients.
     pub(super) changes_texts: bool,
@@ -74,8 +73,7 @@ impl Effects {
     /// Records a statement that may create or drop objects, also temporary ones.
     pub(super) fn after_write(&mut self, (script, sql): Text<'_>, context: &Context<'_>) {
         self.may_unpin |= matches!(script.first, Verb::Ddl) || script.statements > 1;
-        let changes = definitions::changes(script, sql, context.is_readable);
-        self.definitions = self.definitions.max(changes);
+        self.defines |= definitions::defines(script, sql, context.is_readable);
     }
 
     pub(super) fn after(
@@ -98,7 +96,9 @@ impl Effects {
         let pins = PINS.into_iter().filter(|(state, _)| leaves.has(*state));
         requests.extend(pins.map(|(_, pin)| Request::Pin(pin)));
         if leaves.has(Leaves::UNKNOWN) {
-            self.after_code(sql, context, &mut requests);
+            let is_read = sql.len() <= limits::CODE_READ_MAX;
+            self.residue =
+                self.residue.max(if is_read { Residue::Listable } else { Residue::Unlistable });
         }
         if leaves.has(Leaves::SETTING.with(Leaves::UNKNOWN_SETTING)) && script.sets_unseen {
             // The inspection finds a lowered `synchronous_commit`.
@@ -129,20 +129,16 @@ impl Effects {
         }
     }
 
-    /// Records that code runs which the gateway does not know.
-    fn after_code(&mut self, sql: &[u8], context: &Context<'_>, requests: &mut Vec<Request>) {
-        let read = &sql[..sql.len().min(limits::CODE_READ_MAX)];
-        let residue = if read.len() < sql.len() { Residue::Unlistable } else { Residue::Listable };
-        self.residue = self.residue.max(residue);
-        let mut makes = Makes::default();
-        makes.read(read);
-        let is_hidden = makes.others || context.setters.iter().any(|name| contains(read, name));
-        let fits = makes.names.len() + self.settings_in_code.len() <= limits::SETTINGS_IN_CODE_MAX;
-        if is_hidden || !fits || contains(read, b"set_config") {
-            requests.push(Request::Pin(Pin::Code));
+    pub(super) fn after_code(&mut self, Code { mut reach, settings }: Code) -> Reach {
+        for name in settings {
+            if self.settings_in_code.len() < limits::SETTINGS_IN_CODE_MAX {
+                self.settings_in_code.insert(name);
+            } else if !self.settings_in_code.contains(&name) {
+                reach |= Reach::HIDDEN_SETTING;
+            }
         }
-        if fits {
-            self.settings_in_code.extend(makes.names);
-        }
+        self.reach |= reach;
+        self.changes_texts |= reach.intersects(Reach::MEANING | Reach::TEMP);
+        reach
     }
 }

@@ -1,5 +1,4 @@
-//! The gateway's record of a client's current transaction. Pure: no IO, and nothing of the other
-//! folders.
+//! The gateway's record of a client's current transaction. Pure: no IO.
 //!
 //! ```text
 //!   each statement ──▶ after() ──▶ pins, and what to report to the client
@@ -16,7 +15,6 @@ mod abort;
 pub(crate) mod block_reads;
 pub(crate) mod definitions;
 mod effects;
-pub(crate) mod function_settings;
 pub(crate) mod hidden_warnings;
 mod id_lookup;
 mod phase;
@@ -33,7 +31,6 @@ use quorate_wire::sql::{Access, Functions, Script, Verb};
 
 pub(crate) use self::abort::Abort;
 use self::block_reads::BlockReads;
-use self::definitions::Changes;
 pub(crate) use self::effects::Residue;
 use self::effects::{Discard, Effects};
 use self::id_lookup::IdLookup;
@@ -43,6 +40,7 @@ pub(crate) use self::pin::{Pin, Unlisted};
 pub(crate) use self::recording::Recording;
 pub(crate) use self::settings::ChangedSettings;
 use self::statements::{ends_and_begins, is_control, may_write_at_end, takes_snapshot, undoes};
+use crate::catalog::{Code, Reach};
 use crate::read_options::{ReadOptions, keeps_sight};
 
 /// A text and its classification.
@@ -92,8 +90,6 @@ pub(crate) struct Context<'a> {
     /// has rejected the text.
     pub(crate) may_hide_write: bool,
     pub(crate) functions: &'a dyn Functions,
-    /// Functions that change settings whose names they compute.
-    pub(crate) setters: &'a [Box<[u8]>],
 }
 
 /// What the relay must do for a statement.
@@ -106,15 +102,6 @@ pub(crate) enum Request {
     ReportServerValue(Box<[u8]>),
 }
 
-/// Where a database has code that may leave session state, although no statement names it.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct HiddenCode {
-    /// In views.
-    pub(crate) in_reads: bool,
-    /// In triggers and default values.
-    pub(crate) in_writes: bool,
-}
-
 /// The circumstances in which a transaction has ended.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Outcome {
@@ -123,7 +110,6 @@ pub(crate) struct Outcome {
     pub(crate) keeps_sight: bool,
     /// Set if the client is pinned: its state that the server cannot list.
     pub(crate) pinned: Option<Unlisted>,
-    pub(crate) hidden_code: HiddenCode,
 }
 
 /// The work between a transaction and the next use of its connection.
@@ -137,13 +123,13 @@ pub(crate) struct Cleanup {
     pub(crate) unpins: bool,
     /// Drop the statements that SQL `PREPARE` made.
     pub(crate) deallocates: bool,
-    /// Ask the server which state the session has.
-    pub(crate) inspects: bool,
+    /// Ask the server for these kinds of state.
+    pub(crate) inspects: Reach,
+    pub(crate) reach: Reach,
     pub(crate) residue: Residue,
     pub(crate) settings: SettingsToRead,
     /// Custom settings that the inspection must ask for by name.
     pub(crate) settings_in_code: BTreeSet<Box<[u8]>>,
-    pub(crate) definitions: Changes,
     /// Sequences may have given values to the session.
     pub(crate) has_written: bool,
 }
@@ -174,6 +160,7 @@ impl TransactionState {
         state.data.keeps_sight = self.data.keeps_sight;
         state.effects.settings = self.effects.settings.clone();
         state.effects.changes_texts = self.effects.changes_texts;
+        state.effects.reach = self.effects.reach;
         state
     }
 
@@ -229,6 +216,11 @@ impl TransactionState {
         self.effects.after((script, sql), context, self.progress.has_begin())
     }
 
+    /// Records the code that a statement can reach, and returns its effects.
+    pub(crate) fn after_code(&mut self, code: Code) -> Reach {
+        self.effects.after_code(code)
+    }
+
     /// The ID may be queried only once the transaction has a snapshot.
     fn after_write(&mut self, has_snapshot: bool) {
         self.data.may_write = true;
@@ -241,7 +233,7 @@ impl TransactionState {
     pub(crate) fn at_end(&self, outcome: Outcome) -> Cleanup {
         let (data, effects) = (self.data, &self.effects);
         let is_discarded = effects.discard == Discard::Executed;
-        let may_leave_state = self.may_leave_state(outcome.hidden_code);
+        let may_leave_state = self.has_residue();
         let unpins = !is_discarded
             && match outcome.pinned {
                 // Code that may leave state may also remove it.
@@ -256,11 +248,14 @@ impl TransactionState {
             is_discarded,
             unpins,
             deallocates: effects.prepared_on_replica,
-            inspects: unpins || may_leave_state,
+            inspects: match unpins || self.has_unknown_code() {
+                true => Reach::LISTED,
+                false => effects.reach & Reach::LISTED,
+            },
+            reach: effects.reach,
             residue: effects.residue,
             settings: self.settings_to_read(),
             settings_in_code: effects.settings_in_code.clone(),
-            definitions: effects.definitions,
             has_written: data.may_write,
         }
     }
@@ -431,14 +426,23 @@ impl TransactionState {
         self.effects.discard == Discard::Executed
     }
 
-    /// Whether a statement may have left state that the gateway could not foresee.
+    /// Whether code may have left state that no statement shows.
     pub(crate) fn has_residue(&self) -> bool {
+        self.has_unknown_code() || self.effects.reach.intersects(Reach::STATE)
+    }
+
+    /// Whether not even the kind of that state is known.
+    pub(crate) fn has_unknown_code(&self) -> bool {
         self.effects.residue != Residue::None
     }
 
-    /// The same, including code that no statement names.
-    pub(crate) fn may_leave_state(&self, hidden: HiddenCode) -> bool {
-        self.has_residue() || hidden.in_reads || hidden.in_writes && self.data.may_write
+    pub(crate) fn reach(&self) -> Reach {
+        self.effects.reach
+    }
+
+    /// See [`definitions`].
+    pub(crate) fn defines(&self) -> bool {
+        self.effects.defines
     }
 
     pub(crate) fn settings_to_read(&self) -> SettingsToRead {

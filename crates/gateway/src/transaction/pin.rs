@@ -16,7 +16,7 @@ pub(crate) enum Pin {
     /// A statement that SQL `PREPARE` made.
     Prepared,
     /// State that only the end of the server's session removes: a library, a replication origin, a
-    /// backup, a temporary slot.
+    /// backup, a temporary slot, or what an extension keeps.
     Lasting,
     /// A setting that cannot be made again on another server.
     Setting,
@@ -92,7 +92,8 @@ impl Pin {
             Pin::Cursor => "the session has a cursor WITH HOLD",
             Pin::Prepared => "the session prepared a statement with PREPARE",
             Pin::Lasting => {
-                "the session has a loaded library, backup, replication origin or temporary slot"
+                "the session has state that only its end removes, such as a dblink connection, a \
+                 library, a backup or a replication origin"
             }
             Pin::Setting => "the session changed a setting that cannot move to another server",
             Pin::Code => "the session ran code that may have left session state",

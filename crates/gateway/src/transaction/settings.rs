@@ -4,44 +4,30 @@
 use std::collections::BTreeMap;
 
 use quorate_wire::sql::{
-    Leaves, Name, Options, Piece, Reset, Script, Span, Statement as Cut, Verb, Why, classify,
-    statements,
+    Leaves, Name, Options, Piece, Reset, Script, Span, Statement as Cut, Verb, classify, statements,
 };
 
+use crate::catalog::changes_meaning;
 use crate::limits;
 use crate::transaction::pin::Pin;
 use crate::transaction::{Context, Request, Text};
 
-/// Settings that do not change the meaning of statements. Neither do custom ones, such as
-/// `app.user`.
-const MEANINGLESS: [&[u8]; 8] = [
-    b"application_name",
-    b"idle_in_transaction_session_timeout",
-    b"lock_timeout",
-    b"role",
-    b"statement_timeout",
-    b"synchronous_commit",
-    b"transaction_read_only",
-    b"work_mem",
-];
-
 /// Whether a text may change the meaning of later ones, by a setting or a new object.
 pub(crate) fn changes_texts(script: &Script, sql: &[u8]) -> bool {
-    let means = |name: &[u8]| !name.contains(&b'.') && !MEANINGLESS.contains(&name);
     if script.statements > 1 || script.leaves.has(Leaves::TEMP.with(Leaves::UNKNOWN)) {
         return true;
     }
     match &script.first {
-        Verb::Set(set) => means(&set.name.text(sql).to_ascii_lowercase()),
+        Verb::Set(set) => changes_meaning(&set.name.text(sql).to_ascii_lowercase()),
         Verb::Ddl
         | Verb::Reset(_)
         | Verb::SetTransaction(_)
         | Verb::SetSessionCharacteristics(_) => true,
         _ if script.configures => {
             let names = statements(sql).and_then(|all| configured(&all, sql));
-            names.is_none_or(|names| names.iter().any(|name| means(name)))
+            names.is_none_or(|names| names.iter().any(|name| changes_meaning(name)))
         }
-        _ => script.because == Why::Function,
+        _ => false,
     }
 }
 

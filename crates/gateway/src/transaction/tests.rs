@@ -15,14 +15,16 @@ fn run(steps: &str, on_replica: bool) -> (TransactionState, Vec<Request>) {
         is_readable: true,
         may_hide_write: false,
         functions: options.functions,
-        setters: &[],
     };
     let (mut state, mut requests) = (TransactionState::new(false, true), Vec::new());
     for step in steps.split(" | ") {
         match step.as_bytes() {
             b"!" => state.after_error(),
             b"." => state.continues(),
-            sql => requests.extend(state.after(&classify(sql, &options), sql, &context)),
+            sql => {
+                state.after_code(crate::catalog::Catalog::default().of_text(sql, true));
+                requests.extend(state.after(&classify(sql, &options), sql, &context));
+            }
         }
     }
     (state, requests)
@@ -47,11 +49,11 @@ fn consequences(steps: &str, on_replica: bool) -> String {
         (cleanup.notes_position, "position"),
         (cleanup.unpins, "unpin"),
         (cleanup.deallocates, "deallocate"),
-        (cleanup.inspects, "inspect"),
+        (!cleanup.inspects.is_empty(), "inspect"),
         (cleanup.residue == Residue::Unlistable, "reset-session"),
         (changed.resets_all(), "read-all"),
         (!cleanup.settings.took_effect, "undone"),
-        (cleanup.definitions > Changes::Nothing, "catalog"),
+        (state.defines(), "catalog"),
     ];
     let flags = flags.into_iter().filter(|(is, _)| *is).map(|(_, word)| word.to_owned());
     let in_code = cleanup.settings_in_code.iter().map(|name| format!("ask:{}", text(name)));

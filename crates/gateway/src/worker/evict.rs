@@ -118,8 +118,9 @@ mod tests {
 
     #[test]
     fn the_error_shows_which_limit_was_reached() {
-        let account =
-            |database, user| Account::new(database, user, &Gateway::default(), Share::default());
+        let account = |database, user| {
+            Account::new(database, user, &Gateway::default(), Share::default(), Default::default())
+        };
         let refused = |routine: &str| {
             let body = [b"SFATAL\0C53300\0Mzu viele\0R", routine.as_bytes(), b"\0\0"].concat();
             Limit::reached(&Gone::Refused(body.into()), &account("shop", "app")).unwrap()

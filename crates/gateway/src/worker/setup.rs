@@ -3,7 +3,7 @@
 //! A server on another node gets all that can be foreseen in one round trip:
 //!
 //! ```text
-//! startup packet | facts of the session | the catalog, if its cache is old | the client's settings
+//! startup packet | facts of the session | the client's settings
 //! ```
 
 use std::rc::Rc;
@@ -11,23 +11,23 @@ use std::rc::Rc;
 use quorate_core::gateway::SynchronousCommit;
 use quorate_core::{NodeId, log_level};
 use tokio::io::AsyncWriteExt;
-use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 
-use crate::limits::{self, FUNCTIONS_AGE_MS};
+use crate::limits;
 use crate::metrics::counters::count;
 use crate::net::buffered_socket::Io;
 use crate::net::local_socket::LocalStream;
 use crate::nodes::stream_header;
 use crate::pool::account::Account;
 use crate::pool::fence::Fence;
-use crate::pool::server::{Answer, Gone, Part, ROLE_ID, Server, catalog_query};
+use crate::pool::server::{Answer, DATABASE_ID, Gone, Part, ROLE_ID, Server, catalog_query};
 use crate::protocol::commit_floor;
 use crate::protocol::settings::Settings;
 use crate::stream::BoxStream;
 use crate::transaction::hidden_warnings;
+use crate::worker::connect_privilege;
 use crate::worker::thread::Worker;
-use crate::worker::{catalog_reads, connect_privilege};
+use crate::world::Writer;
 
 /// The connection that is wanted.
 pub(super) struct Setup<'a> {
@@ -40,15 +40,13 @@ pub(super) struct Setup<'a> {
 }
 
 /// A connection after its login.
-struct LoggedIn<'a> {
+struct LoggedIn {
     server: Box<Server>,
     /// The answer to [`facts_query`].
     facts: Answer,
-    /// Set if queries for the catalog went with the login.
-    reads_ahead: Option<MutexGuard<'a, ()>>,
 }
 
-impl<'a> Setup<'a> {
+impl Setup<'_> {
     pub(super) async fn run(self) -> Result<Box<Server>, Gone> {
         let dials = self.worker.dials(self.node);
         let turn = dials.acquire().await;
@@ -58,16 +56,13 @@ impl<'a> Setup<'a> {
         if self.is_far_writer() && matches!(logged_in, Err(Gone::Lost(_))) {
             self.worker.spares.clear();
         }
-        let LoggedIn { mut server, reads_ahead, .. } = logged_in?;
-        let knows = self.ensure_functions_known(&mut server, reads_ahead);
-        let late = |_| self.late("list the functions of the database");
-        timeout(limits::CATALOG_WAIT, knows).await.map_err(late)??;
+        let mut server = logged_in?.server;
         server.catch_up().await?;
         Ok(server)
     }
 
     /// Connects again if the role or the database sets `synchronous_commit` below the floor.
-    async fn connect_above_floor(&self) -> Result<LoggedIn<'a>, Gone> {
+    async fn connect_above_floor(&self) -> Result<LoggedIn, Gone> {
         let logged_in = self.connect(None).await?;
         let floor = self.account.spec().floor;
         let is_below =
@@ -87,7 +82,7 @@ impl<'a> Setup<'a> {
         self.connect(Some(floor)).await
     }
 
-    async fn connect(&self, raised: Option<SynchronousCommit>) -> Result<LoggedIn<'a>, Gone> {
+    async fn connect(&self, raised: Option<SynchronousCommit>) -> Result<LoggedIn, Gone> {
         let Self { worker, node, .. } = *self;
         let far = match self.part {
             _ if self.here => None,
@@ -107,7 +102,7 @@ impl<'a> Setup<'a> {
         &self,
         far: Option<BoxStream>,
         raised: Option<SynchronousCommit>,
-    ) -> Result<LoggedIn<'a>, Gone> {
+    ) -> Result<LoggedIn, Gone> {
         let Self { worker, account, node, here, part, settings } = *self;
         let (io, fence) = self.socket(far).await?;
         // The connection counts as opened before its first query: if a setting changes during the
@@ -115,20 +110,9 @@ impl<'a> Setup<'a> {
         let began = worker.now();
         let startup = account.startup(part == Part::Replica, raised);
         let query = facts_query(part);
-        let lacks = account.lacks_functions(began, FUNCTIONS_AGE_MS);
-        let reads_ahead =
-            account.reading_ahead.try_lock().ok().filter(|_| lacks && self.is_far_writer());
         let send_ahead = |server: &mut Server| {
             server.send_ahead(query.clone());
-            let is_complete = match reads_ahead {
-                Some(_) => {
-                    catalog_reads::send_ahead(worker, account, server, (began, FUNCTIONS_AGE_MS))
-                }
-                None => account.functions().known,
-            };
-            if is_complete {
-                server.apply_ahead(settings);
-            }
+            server.apply_ahead(settings);
         };
         let server = Server::open(io, (node, part, fence), &startup, here, began, send_ahead);
         let mut server = Box::new(server.await?);
@@ -139,10 +123,15 @@ impl<'a> Setup<'a> {
             false => server.insist(&query).await?,
         };
         match part {
-            Part::Writer(_) => self.check_writer(&mut server, &facts)?,
+            Part::Writer(term) => {
+                self.check_writer(&mut server, &facts)?;
+                if here || server.exchange.journal_end.is_some() {
+                    worker.journals.follow(&worker.world, Writer { node, term, here });
+                }
+            }
             Part::Replica => self.check_replica(&mut server, &facts)?,
         }
-        Ok(LoggedIn { server, facts, reads_ahead })
+        Ok(LoggedIn { server, facts })
     }
 
     async fn socket(&self, far: Option<BoxStream>) -> Result<(Io, Option<Fence>), Gone> {
@@ -173,6 +162,10 @@ impl<'a> Setup<'a> {
             return Err(Gone::Lost(why.to_owned()));
         }
         server.quiet = facts.column(0, 0).is_some_and(hidden_warnings::hides);
+        let (catalog, database) = (&self.account.catalog.shared, facts.number(0, 4));
+        if catalog.state().database != database {
+            catalog.change(|state| state.database = database);
+        }
         if let Some(role) = facts.column(0, 1) {
             connect_privilege::learn_role(self.worker, self.account, role);
         }
@@ -191,33 +184,6 @@ impl<'a> Setup<'a> {
         Ok(())
     }
 
-    /// Makes sure that the functions of the database are known. Reading them may take long if there
-    /// are very many tables, so one connection reads them. Others wait only for the first read.
-    async fn ensure_functions_known(
-        &self,
-        server: &mut Server,
-        reads_ahead: Option<MutexGuard<'a, ()>>,
-    ) -> Result<(), Gone> {
-        let Self { worker, account, .. } = *self;
-        let lacks = || account.lacks_functions(worker.now(), FUNCTIONS_AGE_MS);
-        let has_defined_since = |time| account.code_defined.get().is_some_and(|at| at >= time);
-        let is_only_old = account.functions().known
-            && !has_defined_since(account.functions_read.get().saturating_add(1));
-        let another_reads = reads_ahead.is_none() && account.reading_ahead.try_lock().is_err();
-        if !lacks() || is_only_old && another_reads {
-            return Ok(());
-        }
-        let _reading = account.reading.lock().await;
-        // Answers to queries that went with the login show the catalog of that time.
-        let shown = if reads_ahead.is_some() && !has_defined_since(server.opened) {
-            server.opened
-        } else {
-            server.catch_up().await?;
-            worker.now()
-        };
-        catalog_reads::learn_functions(worker, account, server, (shown, FUNCTIONS_AGE_MS)).await
-    }
-
     fn is_far_writer(&self) -> bool {
         !self.here && self.part != Part::Replica
     }
@@ -232,7 +198,8 @@ fn facts_query(part: Part) -> Vec<u8> {
     let sql = match part {
         Part::Writer(_) => format!(
             "SELECT current_setting('client_min_messages'), {ROLE_ID}, \
-             current_setting('log_min_messages'), current_setting('synchronous_commit')"
+             current_setting('log_min_messages'), current_setting('synchronous_commit'), \
+             {DATABASE_ID}"
         ),
         Part::Replica => format!(
             "SELECT (1000000 * extract(epoch FROM pg_postmaster_start_time()))::bigint, {ROLE_ID}"

@@ -261,8 +261,7 @@ impl Shared {
         for thread in collect(inbox).await? {
             metrics.add(thread);
         }
-        metrics.add(reading.left());
-        metrics.gone = reading.gone();
+        reading.complete(&mut metrics);
         Ok(metrics)
     }
 

@@ -20,6 +20,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::floors::Floors;
 use crate::limits;
+use crate::nodes::journals::Journals;
 use crate::nodes::lookups::Lookups;
 use crate::nodes::spares::Spares;
 use crate::nodes::wal_waits::WalWaits;
@@ -32,7 +33,7 @@ use crate::protocol::prepared_statements::Statements;
 use crate::worker::handle::{Handle, State};
 use crate::worker::replay::Replays;
 use crate::worker::shared::Shared;
-use crate::worker::{connect, cut_off, drain};
+use crate::worker::{catalog_reads, connect, cut_off, drain};
 use crate::world::{Found, View, World};
 
 /// A cached role lookup and its time.
@@ -93,6 +94,7 @@ pub(crate) struct Worker {
     /// invent.
     lookups: [Semaphore; 2],
     pub(crate) floors: Floors,
+    pub(crate) journals: Rc<Journals>,
     pub(crate) other_gateways: Lookups,
     pub(crate) wal_waits: WalWaits,
     pub(crate) replays: Replays,
@@ -137,6 +139,7 @@ impl Worker {
             roles_since: Cell::new(0),
             lookups: [(); 2].map(|()| Semaphore::new(limits::LOOKUPS_MAX)),
             floors: Floors::default(),
+            journals: Rc::default(),
             other_gateways: Lookups::default(),
             wal_waits: WalWaits::default(),
             replays: Replays::default(),
@@ -426,6 +429,9 @@ impl Worker {
             let now = self.now();
             for account in self.accounts() {
                 account.configure(&view.wanted, now);
+                if catalog_reads::has_other_functions(&before.wanted, &view.wanted) {
+                    account.catalog.shared.outdate();
+                }
             }
             if before.wanted.synchronous_commit_floor < view.wanted.synchronous_commit_floor {
                 self.clients.borrow().values().for_each(|client| client.raise.set(true));
@@ -528,6 +534,7 @@ impl Worker {
             }
             if ticks.is_multiple_of(limits::TICKS_PER_LOOK) {
                 self.accounts.borrow_mut().sweep(now);
+                catalog_reads::refresh(&self);
                 connect::fill(&self);
                 if let Some(shared) = self.shared.upgrade() {
                     shared.shortages.update(self.index, &self.accounts(), now);

@@ -131,24 +131,22 @@ async fn a_pipeline_is_held_for_a_switchover(mode: Mode) -> Result<()> {
 async fn users_of_unlogged_tables_end_with_their_writer(mode: Mode) -> Result<()> {
     let door = closing(mode).await?;
     let mut bystander = after(&door, &["INSERT INTO t VALUES (1)"]).await?;
-    // The gateway does not see these definitions.
-    let admin = door.admin().await?;
-    admin
-        .batch_execute("CREATE UNLOGGED TABLE staging (n int); CREATE VIEW v AS TABLE staging")
-        .await?;
-    for sql in
-        ["INSERT INTO Staging VALUES (1)", "SELECT n FROM v", "DO 'BEGIN DELETE FROM v; END'"]
-    {
+    door.define(
+        "CREATE UNLOGGED TABLE staging (n int); CREATE VIEW v AS TABLE staging; \
+         CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'TABLE staging'",
+    )
+    .await?;
+    for sql in [
+        "INSERT INTO Staging VALUES (1)",
+        "SELECT n FROM v",
+        "SELECT f()",
+        "DO 'BEGIN DELETE FROM v; END'",
+    ] {
         let mut raw = after(&door, &[sql]).await?;
         door.fail_over().await;
         bystander.ask("SELECT n FROM t").await?.ok();
         raw.say(Say::new().query("SELECT n FROM t")).await?;
         assert_eq!(fatal(&mut raw).await?, "57P01", "{sql}");
     }
-    admin.batch_execute("CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'TABLE staging'").await?;
-    door.fail_over().await;
-    bystander.say(Say::new().query("DELETE FROM t")).await?;
-    assert_eq!(fatal(&mut bystander).await?, "57P01");
-    assert_eq!(door.value("SELECT count(*) FROM t").await?, "1");
     Ok(())
 }

@@ -647,7 +647,8 @@ async fn an_open_transaction_shows_its_clients_last_statement(mode: Mode) -> Res
 async fn a_failed_query_of_the_gateway_is_the_answer_to_the_next_statement(
     mode: Mode,
 ) -> Result<()> {
-    let door = Door::open(mode).await?;
+    let door =
+        Door::with(mode, |wanted| wanted.stateless_functions = vec!["forgets".into()]).await?;
     door.define(FORGETS).await?;
     let mut raw = door.raw().await?;
     raw.ask("CREATE TABLE used(i int)").await?.ok();

@@ -43,15 +43,17 @@ async fn outlast(age_ms: u64) {
 }
 
 #[tokio::test]
-async fn a_cold_login_takes_nine_round_trips_and_a_later_one_takes_one() -> Result<()> {
+async fn a_cold_login_takes_seven_round_trips_and_a_later_one_takes_one() -> Result<()> {
     let door = far(300).await?;
     let began = std::time::Instant::now();
     let mut first = log_in(&door).await?;
-    first.value("SELECT 1").await?;
     let cold = trips(&door);
     // On a starved host, the login stops waiting for the first connection, and opens its own.
     let is_starved = began.elapsed() > Duration::from_millis(300 * cold) + limits::RIGHTS_WAIT / 2;
-    assert!(cold == 9 || is_starved && cold <= 13, "{cold}");
+    assert!(cold == 7 || is_starved && cold <= 11, "{cold}");
+    // The Sync waits for the first read of the catalog, whose round trips must not count below.
+    first.value("SELECT 1").await?;
+    first.exchange(Say::new().sync()).await?;
     outlast(limits::ROLE_AGE_MS).await;
     trips(&door);
     log_in(&door).await?;
@@ -63,10 +65,9 @@ async fn a_cold_login_takes_nine_round_trips_and_a_later_one_takes_one() -> Resu
 async fn a_held_client_needs_two_round_trips_once_the_writer_serves() -> Result<()> {
     let door = far(10).await?;
     let mut raw = log_in(&door).await?;
-    // With a recent catalog, an old one, and one that needs a scan of all tables.
-    let old = limits::FUNCTIONS_AGE_MS;
-    for (term, age_ms, last_loss) in [(6, 0, None), (7, old, None), (8, old, Some(Term(8)))] {
-        outlast(age_ms).await;
+    // After a loss of commits, the catalog needs a scan of all tables.
+    door.define("SELECT 1").await?;
+    for (term, last_loss) in [(6, None), (7, Some(Term(7)))] {
         let dials = door.cluster.line.dials.load(SeqCst);
         door.no_writer();
         door.change(|view| view.next_writer = Some(node("n2")));

@@ -394,7 +394,7 @@ impl Door {
         // server-dependent query.
         let sql = "CREATE VIEW place AS SELECT \
                    CASE WHEN pg_is_in_recovery() THEN 'on' ELSE 'off' END AS standby";
-        door.raw().await?.ask(sql).await?.ok();
+        door.define(sql).await?;
         door.standby_follows().await?;
         Ok(door)
     }
@@ -635,12 +635,11 @@ impl Door {
         Raw::session(self.address, &[("user", "postgres"), ("database", &self.database)]).await
     }
 
-    /// Creates objects through the gateway, which knows them once the session's next statement is
-    /// answered.
+    /// Creates objects through the gateway, which knows them once a lone Sync is answered.
     pub(crate) async fn define(&self, sql: &str) -> Result<()> {
         let mut raw = self.raw().await?;
         raw.ask(sql).await?.ok();
-        raw.ask("SELECT 1").await.map(|answer| drop(answer.ok()))
+        raw.exchange(Say::new().sync()).await.map(|answer| drop(answer.ok()))
     }
 
     /// Waits until the standby has replayed all WAL of the writer.

@@ -298,7 +298,8 @@ async fn a_long_query_whose_server_is_lost_is_skipped(mode: Mode) -> Result<()> 
     let long = Say::new().query(&format!("SELECT 1 /* {} */", "x".repeat(2_000_000)));
     let (begin, end) = long.0.split_at(1_000_000);
     raw.bytes(begin).await?;
-    door.in_server("wait_event = 'ClientRead'").await;
+    let has_begun = async || door.metrics().await.accounts[0].counters["received_bytes"] > 0;
+    eventually("the server has a part", async || has_begun().await.then_some(())).await;
     door.no_writer();
     let answer = raw.until(b'E').await?;
     assert_eq!(answer.code(), "08007");

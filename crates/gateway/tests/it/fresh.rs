@@ -61,6 +61,8 @@ impl Fresh {
             };
             commits.confirm(look).await;
         });
+        // Older connections do not report the journal.
+        door.console().await?.ask("RECONNECT").await?.ok();
         let fresh = Self { door, aggregator, subscribing, _tasks: tasks };
         fresh.write("CREATE TABLE counter AS SELECT 0 AS v").await?;
         fresh.door.standby_follows().await?;

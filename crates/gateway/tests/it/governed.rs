@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use quorate_core::gateway::{PoolMode, PoolRule, SynchronousCommit};
-use quorate_wire::Startup;
 
 use crate::door::{Door, Mode, TERM, in_both_modes, wanted};
 use crate::raw::{Raw, Say};
@@ -13,7 +12,7 @@ use crate::server::{Server, eventually};
 
 in_both_modes! {
     synchronous_commit_is_not_set_below_the_floor
-    a_rejected_setting_fails_its_block_and_nothing_else
+    postgresql_itself_waits_after_a_plain_set
     login_settings_keep_the_floor
     a_role_that_begins_below_the_floor_is_raised
     a_value_lowered_by_hidden_code_is_raised_after_the_transaction
@@ -49,16 +48,15 @@ async fn synchronous_commit_is_not_set_below_the_floor(mode: Mode) -> Result<()>
         "DO $$ BEGIN SET synchronous_commit = off; END $$",
     ] {
         let answer = raw.ask(sql).await?;
-        assert_eq!((answer.code(), answer.status), ("42501", 'I'), "{sql}");
+        assert_eq!((answer.code(), answer.status), ("", 'I'), "{sql}");
         assert_eq!(raw.value(SHOW).await?, "on", "{sql}");
     }
-    let answer = raw.exchange(Say::new().statement("SET synchronous_commit = off").sync()).await?;
-    assert_eq!(answer.code(), "42501");
+    assert_eq!(raw.ask("ALTER SYSTEM SET synchronous_commit = off").await?.code(), "42501");
     // The setting's name comes as a parameter.
     let prepare = Say::new().parse("s", "SELECT set_config($1, $2, false)").sync();
     raw.exchange(prepare).await?.ok();
     let answer = raw.exchange(Say::new().run("s", &["synchronous_commit", "off"])).await?;
-    assert_eq!(answer.code(), "42501");
+    assert_eq!(answer.value(), "off");
     assert_eq!(raw.exchange(Say::new().run("s", &["work_mem", "7MB"])).await?.value(), "7MB");
     assert_eq!(raw.value(SHOW).await?, "on");
     raw.ask("SET synchronous_commit = remote_apply").await?.ok();
@@ -66,22 +64,21 @@ async fn synchronous_commit_is_not_set_below_the_floor(mode: Mode) -> Result<()>
     raw.ask("RESET synchronous_commit").await?.ok();
     // Values that the floor allows.
     door.want(|wanted| wanted.synchronous_commit_floor = SynchronousCommit::Local);
-    let allowed = async || raw.ask("SET synchronous_commit = local").await.ok()?.errors.pop();
-    let mut allowed = allowed;
-    eventually("the lower floor holds", async || allowed().await.is_none().then_some(())).await;
+    door.heard().await;
+    raw.ask("SET synchronous_commit = local").await?.ok();
+    assert_eq!(raw.value(SHOW).await?, "local");
     Ok(())
 }
 
-async fn a_rejected_setting_fails_its_block_and_nothing_else(mode: Mode) -> Result<()> {
+async fn postgresql_itself_waits_after_a_plain_set(mode: Mode) -> Result<()> {
     let door = Door::with(mode, |wanted| wanted.pool.size = 1).await?;
     let mut raw = door.raw().await?;
-    raw.ask("CREATE TABLE t(i int)").await?.ok();
+    let lowers = "SET LOCAL synchronous_commit TO OFF";
     raw.ask("BEGIN").await?.ok();
-    raw.ask("INSERT INTO t VALUES (1)").await?.ok();
-    let answer = raw.ask("SET LOCAL synchronous_commit = off").await?;
-    assert_eq!((answer.code(), answer.status), ("42501", 'E'));
-    assert_eq!(raw.ask("COMMIT").await?.ok().commands, ["ROLLBACK"]);
-    assert_eq!(raw.value("SELECT count(*) FROM t").await?, "0");
+    for say in [Say::new().query(lowers), Say::new().statement(lowers).sync()] {
+        assert_eq!(raw.exchange(say).await?.ok().commands, ["SET"]);
+        assert_eq!(raw.value(SHOW).await?, "on");
+    }
     Ok(())
 }
 
@@ -90,9 +87,7 @@ async fn login_settings_keep_the_floor(mode: Mode) -> Result<()> {
     for (name, value) in [("synchronous_commit", "off"), ("options", "-c synchronous_commit=local")]
     {
         let with = [("user", "postgres"), ("database", &door.database[..]), (name, value)];
-        let mut raw = Raw::connect(door.address, &Startup::new(&with)).await?;
-        let said = raw.last_word().await?;
-        assert_eq!((&said.severity[..], &said.code[..]), ("FATAL", "42501"), "{name}");
+        assert_eq!(Raw::session(door.address, &with).await?.value(SHOW).await?, "on", "{name}");
     }
     let with = [
         ("user", "postgres"),

@@ -290,10 +290,11 @@ async fn the_servers_own_functions_add_no_check_to_writes(mode: Mode) -> Result<
     ] {
         let door = Door::with(mode, |wanted| wanted.pool.size = 1).await?;
         let sql = format!(
-            "CREATE TABLE t(i int); CREATE SCHEMA {schema} AUTHORIZATION {owner}; \
-             CREATE FUNCTION {schema}.f() RETURNS text LANGUAGE sql AS $$ SELECT 'pg_temp' $$"
+            "CREATE SCHEMA {schema} AUTHORIZATION {owner}; \
+             CREATE FUNCTION {schema}.f() RETURNS text LANGUAGE sql AS $$ SELECT 'pg_temp' $$; \
+             CREATE TABLE t(i int, s text DEFAULT {schema}.f())"
         );
-        door.admin().await?.batch_execute(&sql).await?;
+        door.define(&sql).await?;
         let mut a = door.raw().await?;
         // Each check of a session scans this index.
         let scans = "SELECT pg_stat_get_numscans(i) + pg_stat_get_xact_numscans(i) \

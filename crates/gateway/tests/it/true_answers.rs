@@ -126,6 +126,8 @@ async fn what_the_gateway_cannot_read_waits_for_a_quorum(mode: Mode) -> Result<(
         PERFORM set_config('synchronous' || '_commit', 'off', true); RETURN NULL; END$$; \
         CREATE TRIGGER f AFTER INSERT ON t EXECUTE FUNCTION f()";
     let lowering = [
+        "SELECT set_config('synchronous_commit', 'off', true)",
+        "SELECT 1; SET LOCAL synchronous_commit = off",
         "SELECT set_config('synchronous_commit'::text, 'off', true)",
         "SELECT set_config(E'synchronous\\137commit', 'off', true)",
         "SET LOCAL U&\"synchronous\\005fcommit\" = off",
@@ -250,7 +252,7 @@ async fn a_sync_commits_also_after_a_simple_query(mode: Mode) -> Result<()> {
 
 async fn a_rejected_parse_drops_the_unnamed_statement(mode: Mode) -> Result<()> {
     let (door, mut raw) = with_table(mode).await?;
-    for rejected in ["SET synchronous_commit = off", "/* quorate: nonsense */ SELECT 1"] {
+    for rejected in ["SET log_min_messages = error", "/* quorate: nonsense */ SELECT 1"] {
         raw.exchange(Say::new().statement(INSERT).sync()).await?.ok();
         assert_eq!(raw.exchange(Say::new().parse("", rejected).sync()).await?.tags, "EZ");
         assert_eq!(raw.exchange(Say::new().run("", &[])).await?.code(), "26000");

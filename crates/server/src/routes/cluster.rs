@@ -325,7 +325,7 @@ pub(crate) async fn rebuild_node(api: &Api, node: Option<NodeId>) -> Reply<Rebui
 }
 
 async fn remove(api: Api, ask: RemoveRequest) -> Reply<Remove> {
-    remove_node(&api, ask.node, wait(ask.wait_seconds)?, ask.lose_items).await
+    Box::pin(remove_node(&api, ask.node, wait(ask.wait_seconds)?, ask.lose_items)).await
 }
 
 async fn remove_node(api: &Api, name: NodeId, wait: Duration, lose_items: bool) -> Reply<Remove> {
@@ -415,7 +415,7 @@ async fn standalone(api: Api, (): ()) -> Reply<Standalone> {
                 "{me} is the writer: run `quorate switchover` first, or let all other nodes leave"
             )));
         }
-        let _removed = remove_node(&api, me, Duration::from_secs(60), false).await?;
+        let _removed = Box::pin(remove_node(&api, me, Duration::from_secs(60), false)).await?;
     }
     let released = crate::hand_back::of_running(&api.node, &api.dir, is_last).await;
     released.map_err(|e| unavailable(format!("{e:#}")))

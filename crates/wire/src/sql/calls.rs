@@ -112,10 +112,6 @@ impl Scan<'_> {
             Knowledge::Volatile => self.write(Why::Function),
             Knowledge::Stable | Knowledge::Unknown => {}
         }
-        if known != Knowledge::Unknown && self.functions.uses_sequence(name) {
-            self.write(Why::Function);
-            self.leave(Leaves::SEQUENCE);
-        }
         if schema == Schema::Other {
             if known == Knowledge::Unknown {
                 self.unknown_call(walk);

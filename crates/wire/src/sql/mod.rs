@@ -72,11 +72,6 @@ pub trait Functions {
     /// exist.
     fn knowledge(&self, name: &[u8]) -> Knowledge;
 
-    /// Whether the source of such a function calls `nextval` or `setval`.
-    fn uses_sequence(&self, _name: &[u8]) -> bool {
-        false
-    }
-
     /// Whether a query of a relation called `name` in any schema, as in `pg_class.relname`, calls a
     /// function that needs the writer.
     fn are_behind(&self, _name: &[u8]) -> bool {

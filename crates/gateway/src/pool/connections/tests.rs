@@ -45,6 +45,8 @@ fn server(place: Place) -> Box<Server> {
         used: 0,
         pooled: false,
         lasting: false,
+        has_temp_buffers: false,
+        texts: Default::default(),
         drawn: Drawn::default(),
         kept: Kept::default(),
         forced: false,

@@ -39,8 +39,8 @@ pub(crate) struct Whole {
 }
 
 /// Bytes of a ReadyForQuery, and of a position.
-const READY_LEN: usize = HEADER + 1;
-const POSITION_LEN: usize = HEADER + 16;
+pub(super) const READY_LEN: usize = HEADER + 1;
+pub(super) const POSITION_LEN: usize = HEADER + 16;
 
 impl Whole {
     /// Turns the answer into the client's.

@@ -14,7 +14,6 @@ use crate::protocol::exchange::{Kind, Undo, Whose};
 use crate::protocol::message::Message;
 use crate::protocol::prepared_statements::Statement;
 use crate::relay::prepare::{self, described_types};
-use crate::relay::quorum_wait::Lowered;
 use crate::relay::{Relay, own_answers, transaction_id};
 use crate::transaction::Pin;
 
@@ -68,7 +67,9 @@ impl Relay<'_> {
         }
         self.client.pin(Pin::Long);
         self.client.transaction.after_unknown();
-        self.quorum_wait.may_be(Lowered::WhilePinned);
+        let text = message.body.get(name.len() + 1..).unwrap_or_default();
+        self.record_reach(&message_group::classify(self.client, text, false), text, b"");
+        self.quorum_wait.after_long_statement();
         self.server.exchange.sent(Kind::Parse, false, Undo::Parsed(whose));
         self.pass(message);
     }
@@ -101,7 +102,10 @@ impl Relay<'_> {
         )?;
         self.record_description(Some(&statement));
         let floor = self.client.account.spec().floor;
-        let lowers = || commit_floor::lowers(&statement.script, &statement.text, floor);
+        let lowers = || {
+            commit_floor::lowers(&statement.script, &statement.text, floor)
+                .filter(|lowers| lowers.is_rejected(&statement.text))
+        };
         let aborted = own_answers::unreported_abort(self.client, &statement.script);
         if let Some(report) = aborted.or_else(|| Some(lowers()?.report(floor))) {
             if name.is_empty() {

@@ -12,12 +12,12 @@ use quorate_wire::frame::{put, put_cstr};
 
 use super::next_writer::{self, NextWriter};
 use super::{Next, write};
+use crate::catalog::Reach;
 use crate::client::outcome::After;
 use crate::client::{Client, sequences};
 use crate::failover::read_only_block::{self, Obstacle};
 use crate::failover::{repeated_read, server_lost};
 use crate::is_sabotaged;
-use crate::metrics::route::Because;
 use crate::pool::server::{Answer, Gone, Part, Server, catalog_query};
 use crate::protocol::exchange::{Kind, Undo};
 use crate::protocol::group::Group;
@@ -27,6 +27,7 @@ use crate::routing::fresh;
 use crate::session::checkout::{self, Unset};
 use crate::transaction::block_reads::Step;
 use crate::transaction::{Abort, Ending};
+use crate::worker::catalog_reads;
 use crate::worker::thread::Worker;
 
 /// Whether a definition is of transaction `:first` or a later one, and whether a subscription commits
@@ -166,7 +167,7 @@ impl Block<'_> {
     /// The checks that need no open block.
     async fn check(
         &self,
-        worker: &Worker,
+        worker: &Rc<Worker>,
         client: &Client,
         next: &mut NextWriter,
     ) -> Result<(), Obstacle> {
@@ -181,10 +182,13 @@ impl Block<'_> {
         Obstacle::LostCommits
             .check(!read_only_block::keeps_commits(&view, self.lost, next.term))?;
         Obstacle::LostCommits.check(fresh::has_async_commits(client, &view))?;
-        let reach = client.account.writer_only().of_writer(&mut next.server, next.term).await?;
-        for code in self.reads().filter_map(|(text, types)| reach.of_query(text, types)) {
-            Obstacle::Clock.check(code == Because::Clock)?;
-            Obstacle::VolatileCode.check(code != Because::Clock)?;
+        Obstacle::NoServer
+            .check(!catalog_reads::now(worker, &client.account, &mut next.server).await?)?;
+        let catalog = client.account.catalog.get();
+        for reach in self.reads().map(|(text, types)| catalog.of_query(text, types)) {
+            let is_volatile = reach.contains(Reach::WRITER_ONLY);
+            Obstacle::VolatileCode.check(is_volatile)?;
+            Obstacle::Clock.check(!is_volatile && reach.contains(Reach::CLOCK))?;
         }
         Ok(())
     }

@@ -1,0 +1,248 @@
+//! The definitions of a database, and what each of them uses.
+//!
+//! ```text
+//!   "orders" after INSERT ─▶ table ─▶ partition ─▶ trigger function ─▶ "lock_all(" ─▶ function
+//!                    effects spread backwards ◀────────────────────────────────────── ADVISORY
+//! ```
+
+use std::collections::BTreeSet;
+
+use foldhash::{HashMap, HashSet};
+use quorate_core::gateway::Gateway;
+
+use super::names::{Kind, Node, folded, is_any, mentions, words};
+use super::{Catalog, Code, Reach, trees};
+use crate::{is_sabotaged, limits};
+
+/// What `gateway.stateless_functions` rules out.
+const VOUCHED: Reach = Reach::UNLISTED
+    .union(Reach::ANY_STATEMENT)
+    .union(Reach::ANY_FUNCTION)
+    .union(Reach::ANY_RELATION);
+
+/// A row of `definitions.sql`: the owner's OID, a use of an object, a kind of fact, and a value.
+pub(crate) type Row<'a> = [&'a [u8]; 4];
+
+#[derive(Default)]
+pub(crate) struct Graph {
+    by_owner: HashMap<u32, Definition>,
+    /// What is used, its user, and the owner of that fact.
+    users: BTreeSet<(Node, Node, u32)>,
+}
+
+/// The facts that are read together, because they change with one object.
+#[derive(Default, PartialEq, Eq)]
+struct Definition {
+    /// A user, and what it uses.
+    uses: Vec<(Node, Node)>,
+    effects: Vec<(Node, Reach)>,
+    settings: Vec<(Box<[u8]>, Node)>,
+    columns: Box<[u8]>,
+    /// The operator vouches that this function keeps no state.
+    is_stateless: bool,
+    /// It is declared not to write. `failover/repeated_read.rs` copes with one that does.
+    is_stable: bool,
+}
+
+/// What a read has found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Found {
+    Nothing,
+    Code,
+    /// A relation has other columns, so statements may take and return other types.
+    Columns,
+}
+
+impl Graph {
+    pub(crate) fn objects(&self) -> usize {
+        self.by_owner.len()
+    }
+
+    /// Replaces the definitions of these objects, or of all. An object without rows is gone.
+    pub(crate) fn replace<'a>(
+        &mut self,
+        objects: Option<&[u32]>,
+        rows: impl Iterator<Item = Row<'a>>,
+        wanted: &Gateway,
+    ) -> Found {
+        let objects = objects.map_or_else(|| self.by_owner.keys().copied().collect(), Vec::from);
+        let mut read: HashMap<_, _> =
+            objects.into_iter().map(|oid| (oid, Definition::default())).collect();
+        for row in rows {
+            if let Some(owner) = str::from_utf8(row[0]).ok().and_then(|oid| oid.parse().ok()) {
+                read.entry(owner).or_default().add(row, wanted);
+            }
+        }
+        let found = read.into_iter().map(|(owner, new)| self.put(owner, new.sorted()));
+        found.max().unwrap_or(Found::Nothing)
+    }
+
+    fn put(&mut self, owner: u32, new: Definition) -> Found {
+        let old = self.by_owner.remove(&owner).unwrap_or_default();
+        let mut found = Found::Nothing;
+        if old != new {
+            for (user, used) in old.uses {
+                self.users.remove(&(used, user, owner));
+            }
+            self.users.extend(new.uses.iter().map(|(user, used)| (*used, *user, owner)));
+            let has_changed = !old.columns.is_empty() && old.columns != new.columns;
+            found = if has_changed { Found::Columns } else { Found::Code };
+        }
+        if new != Definition::default() {
+            self.by_owner.insert(owner, new);
+        }
+        found
+    }
+
+    /// Whether a text can reach one of these objects, as far as they are known.
+    pub(crate) fn connects(&self, text: &[u8], objects: &[u32]) -> bool {
+        let uses =
+            |oid: &u32| [Kind::Read, Kind::Write].map(|kind| kind.of(oid.to_string().as_bytes()));
+        let mut open: Vec<_> = objects.iter().flat_map(uses).collect();
+        let mut found = HashSet::default();
+        while let Some(node) = open.pop() {
+            if found.insert(node) {
+                open.extend(self.users_of(node).map(|(user, _)| user));
+            }
+        }
+        let mut connects = objects.contains(&0) || found.contains(&Kind::AnyQuery.node());
+        mentions(&text.to_ascii_lowercase(), |node| connects |= found.contains(&node));
+        connects
+    }
+
+    fn users_of(&self, node: Node) -> impl Iterator<Item = (Node, &u32)> {
+        let all = (node, Node(0), 0)..=(node, Node(u64::MAX), u32::MAX);
+        self.users.range(all).map(|(_, user, owner)| (*user, owner))
+    }
+
+    /// Follows the uses backwards from each effect.
+    pub(crate) fn catalog(&self) -> Catalog {
+        let definitions = || self.by_owner.values();
+        let mut catalog = Catalog { is_known: true, ..Catalog::default() };
+        let mut open: Vec<_> = definitions().flat_map(|it| &it.effects).copied().collect();
+        let settings: BTreeSet<_> = definitions().flat_map(|it| &it.settings).collect();
+        for (name, node) in settings {
+            let is_exact = !name.contains(&0x7f);
+            if is_exact && catalog.settings.len() < limits::SETTINGS_IN_CODE_MAX {
+                catalog.settings.insert(name.clone());
+            } else if !catalog.settings.contains(name) {
+                open.push((*node, Reach::HIDDEN_SETTING));
+            }
+        }
+        while let Some((node, reach)) = open.pop() {
+            let known = catalog.reach.entry(node).or_default();
+            if known.contains(reach) {
+                continue;
+            }
+            *known |= reach;
+            let reach = *known;
+            catalog.all |= reach;
+            for (user, owner) in self.users_of(node) {
+                open.push((user, self.by_owner.get(owner).map_or(reach, |it| it.inherits(reach))));
+            }
+        }
+        catalog
+    }
+}
+
+impl Definition {
+    fn add(&mut self, [owner, usage, kind, value]: Row<'_>, wanted: &Gateway) {
+        let (read, write) = (Kind::Read.of(owner), Kind::Write.of(owner));
+        let node = match usage {
+            [b'w', oid @ ..] => Kind::Write.of(oid),
+            [b'd', oid @ ..] => Kind::Default.of(oid),
+            [b'r', oid @ ..] => Kind::Read.of(oid),
+            b"alter" => Kind::AnyDdl.node(),
+            _ => Kind::AnyQuery.node(),
+        };
+        let volatile = Reach::VOLATILE | Reach::WRITER_ONLY;
+        self.is_stable |= kind == b"stable code";
+        match kind {
+            b"relation" => self.uses.extend([
+                (Kind::Name.of_name(value), read),
+                (Kind::Written.of_name(value), write),
+                (Kind::AnyRelation.node(), write),
+                (write, read),
+            ]),
+            b"name" => self.uses.push((Kind::Name.of_name(value), node)),
+            b"function" => {
+                self.uses.push((Kind::Call.of_name(value), node));
+                let is_in = |names: &[String]| names.iter().any(|name| name.as_bytes() == value);
+                self.is_stateless = is_in(&wanted.stateless_functions);
+                if is_in(&wanted.stateful_functions) {
+                    self.effects.push((node, Reach::OPAQUE));
+                }
+            }
+            b"attribute" => self.uses.push((Kind::Attribute.of_name(value), node)),
+            b"operator" => self.uses.push((Kind::Operator.of(value), node)),
+            b"trigger" if is_sabotaged("reach-triggers") => {}
+            b"r" | b"trigger" => self.uses.push((node, Kind::Read.of(value))),
+            b"w" => self.uses.push((node, Kind::Write.of(value))),
+            b"type" => {
+                self.uses.extend([(node, Kind::Read.of(value)), (write, Kind::Default.of(value))]);
+            }
+            b"columns" => self.columns = value.into(),
+            b"source" => self.add_source(node, &folded(value)),
+            b"foreign source" => {
+                // The variables that PL/Python, PL/Tcl, PL/Perl and PLV8 keep between calls.
+                let keeps =
+                    words(value).any(|it| is_any(it.text, "GD SD global _SHARED globalThis"));
+                self.add_source(node, &value.to_ascii_lowercase());
+                self.effects.push((node, Reach::UNREAD));
+                self.effects.extend(keeps.then_some((node, Reach::OPAQUE)));
+            }
+            b"settings" => self.add_source(node, &trees::settings(value)),
+            _ => self.effects.push(match kind {
+                b"built in" => (node, Reach::of_built_in(value)),
+                b"compiled" => (node, Reach::of_compiled(value)),
+                b"volatile" => (node, volatile),
+                b"locks" => (node, Reach::WRITER_ONLY),
+                b"clock" => (node, Reach::CLOCK),
+                b"unlogged" => (node, Reach::UNLOGGED),
+                // A standby shows values up to 32 ahead.
+                b"counts" => (node, Reach::ACTS | Reach::WRITER_ONLY),
+                b"temp_buffers" => (node, Reach::TEMP_BUFFERS),
+                b"sequence" => (Kind::Sequence.of_exact(value), Reach::empty()),
+                b"declared stable" => (Kind::Function.of_exact(value), Reach::empty()),
+                b"declared volatile" => (Kind::Function.of_exact(value), volatile),
+                b"cached" => (Kind::CachedSequence.node(), Reach::empty()),
+                b"foreign" => (Kind::ForeignTable.node(), Reach::empty()),
+                b"stable code" => (Kind::StableCode.node(), Reach::empty()),
+                _ => (node, Reach::UNREAD),
+            }),
+        }
+    }
+
+    fn add_source(&mut self, node: Node, text: &[u8]) {
+        let mut code = Code::default();
+        code.read(text);
+        self.effects.push((node, code.reach));
+        self.uses.push((Kind::AnyFunction.node(), node));
+        self.settings.extend(code.settings.into_iter().map(|name| (name, node)));
+        mentions(text, |used| self.uses.push((node, used)));
+    }
+
+    /// The effects that it gets from something that it uses.
+    fn inherits(&self, mut reach: Reach) -> Reach {
+        if self.is_stateless {
+            reach -= VOUCHED;
+        }
+        if self.is_stable && !reach.intersects(Reach::COMMITS_ALONE) {
+            reach -= Reach::VOLATILE;
+        }
+        reach
+    }
+
+    /// Rows come in any order.
+    fn sorted(mut self) -> Self {
+        self.uses.sort_unstable();
+        self.uses.dedup();
+        self.uses.shrink_to_fit();
+        self.effects.sort_unstable();
+        self.settings.sort_unstable();
+        if self.is_stateless {
+            self.effects.iter_mut().for_each(|(_, reach)| *reach -= VOUCHED);
+        }
+        self
+    }
+}

@@ -1,0 +1,228 @@
+//! Finds the definitions that a commit has changed, in the list of cached ones that other sessions
+//! must drop (`sinval.h`).
+//!
+//! The list has the OIDs of relations. For rows of other catalogs it has a hash of their key, which
+//! can be inverted if that key is an OID.
+//!
+//! Commits that change only temporary tables do not count, because some applications have hundreds a
+//! second. Such a table is one that was created without a logged file.
+
+use std::collections::BTreeSet;
+
+use quorate_core::Lsn;
+
+use crate::event::MAGIC_18;
+use crate::limits::{CHANGED_OBJECTS_MAX, FILE_MARKS, TEMPORARY_MAX};
+use crate::reader::field;
+
+/// A commit that has changed definitions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DefinitionChange {
+    /// The end of its record.
+    pub end: Lsn,
+    /// Its transaction.
+    pub xid: u32,
+    /// The OID of its database; 0 if that is unknown.
+    pub database: u32,
+    /// Relations, functions and types, and 0 for all operators, casts and event triggers. Empty if they
+    /// are unknown, or too many.
+    pub objects: Vec<u32>,
+}
+
+/// What a record says about the system catalogs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum CatalogEvent {
+    /// A relation that is not temporary gets a file. The number of its first one is its OID.
+    File(u32),
+    Commit {
+        invalidations: Vec<Invalidation>,
+        /// It has dropped a logged file, or was prepared.
+        is_permanent: bool,
+    },
+    /// A commit whose list cannot be read.
+    Unreadable,
+}
+
+/// A `SharedInvalidationMessage`: its kind, its database, and an OID or a hash.
+pub(crate) type Invalidation = [u8; 16];
+
+/// The kinds of invalidations. Positive ones are a `SysCacheIdentifier` of PostgreSQL 15 to 17.
+const RELATION: i8 = -2;
+const COLUMN: i8 = 7;
+const INDEX: i8 = 32;
+const FUNCTION: i8 = 45;
+const TYPE: i8 = 80;
+/// Support functions of indexes, casts, event triggers and operators.
+const UNNAMED_CODE: [i8; 4] = [5, 12, 26, 38];
+/// Foreign tables, partitioned tables and views.
+const WITHOUT_FILE: [i8; 3] = [31, 43, 58];
+/// PostgreSQL 18 has two more caches here, for extensions.
+const EXTENSIONS: i8 = 27;
+
+/// PostgreSQL's `FirstNormalObjectId`.
+const FIRST_USER_OID: u32 = 16_384;
+/// The number of the column `ctid`, whose row comes and goes with its table.
+const CTID: i32 = -1;
+
+/// Tells temporary tables from others. In doubt, a table is not temporary.
+#[derive(Debug)]
+pub(crate) struct Definitions {
+    /// A bit for the number of each logged file, modulo [`FILE_MARKS`].
+    files: Vec<u8>,
+    temporary: BTreeSet<(u32, u32)>,
+}
+
+/// The invalidations of one commit.
+#[derive(Default)]
+struct Listed {
+    database: u32,
+    relations: BTreeSet<u32>,
+    /// Tables and sequences that were created or dropped, among numbers without a meaning.
+    whole: BTreeSet<u32>,
+    types: BTreeSet<u32>,
+    code: BTreeSet<u32>,
+    lacks_file: bool,
+}
+
+impl Definitions {
+    pub(crate) fn new() -> Self {
+        Self { files: vec![0; FILE_MARKS / 8], temporary: BTreeSet::new() }
+    }
+
+    /// The database and the objects of a [`DefinitionChange`], if the event is one.
+    pub(crate) fn after(&mut self, event: &CatalogEvent, magic: u16) -> Option<(u32, Vec<u32>)> {
+        let (listed, is_permanent) = match event {
+            CatalogEvent::File(number) => {
+                let (byte, bit) = mark(*number);
+                self.files[byte] |= bit;
+                return None;
+            }
+            CatalogEvent::Unreadable => return Some((0, Vec::new())),
+            CatalogEvent::Commit { invalidations, is_permanent } => {
+                (Listed::of(invalidations, magic), *is_permanent)
+            }
+        };
+        let keys = listed.relations.iter().map(|oid| (listed.database, *oid));
+        if !is_permanent && self.is_temporary(&listed) {
+            if self.temporary.len() > TEMPORARY_MAX {
+                self.temporary.clear();
+            }
+            self.temporary.extend(keys);
+            return None;
+        }
+        for key in keys {
+            self.temporary.remove(&key);
+        }
+        let Listed { database, relations, types, code, .. } = listed;
+        let objects: Vec<u32> = [relations, types, code].into_iter().flatten().collect();
+        match objects.len() {
+            0 => None,
+            1..=CHANGED_OBJECTS_MAX => Some((database, objects)),
+            _ => Some((database, Vec::new())),
+        }
+    }
+
+    fn is_temporary(&self, listed: &Listed) -> bool {
+        let is_temporary = |oid: &u32| {
+            let (byte, bit) = mark(*oid);
+            let is_known = self.temporary.contains(&(listed.database, *oid));
+            self.files[byte] & bit == 0 && (is_known || listed.whole.contains(oid))
+        };
+        // A table has a row type and an array type.
+        listed.types.len() <= 2 * listed.relations.intersection(&listed.whole).count()
+            && listed.code.is_empty()
+            && !listed.lacks_file
+            && listed.relations.iter().all(is_temporary)
+    }
+}
+
+impl Listed {
+    fn of(invalidations: &[Invalidation], magic: u16) -> Self {
+        let mut listed = Self::default();
+        let mut indexes = BTreeSet::new();
+        for message in invalidations {
+            let [database, value] =
+                [4, 8].map(|at| field(message, at).map_or(0, u32::from_ne_bytes));
+            let kind = match message[0].cast_signed() {
+                kind if magic >= MAGIC_18 && kind >= EXTENSIONS + 2 => kind - 2,
+                kind => kind,
+            };
+            let (set, oid) = match kind {
+                RELATION if value >= FIRST_USER_OID => (&mut listed.relations, value),
+                COLUMN => {
+                    let first_key = value ^ hash(CTID.cast_unsigned()).rotate_left(8);
+                    (&mut listed.whole, unhash(first_key))
+                }
+                INDEX => (&mut indexes, unhash(value)),
+                TYPE => (&mut listed.types, unhash(value)),
+                FUNCTION => (&mut listed.code, unhash(value)),
+                _ if UNNAMED_CODE.contains(&kind) => (&mut listed.code, 0),
+                _ => {
+                    listed.lacks_file |= WITHOUT_FILE.contains(&kind);
+                    continue;
+                }
+            };
+            set.insert(oid);
+            listed.database = listed.database.max(database);
+        }
+        // A new index comes and goes as a whole, and its table is listed, too.
+        listed.whole.extend(indexes);
+        listed
+    }
+}
+
+fn mark(file: u32) -> (usize, u8) {
+    let bit = file as usize % FILE_MARKS;
+    (bit / 8, 1 << (bit % 8))
+}
+
+/// The finalizer of MurmurHash3, with which `catcache.c` hashes numbers.
+fn hash(key: u32) -> u32 {
+    let first = (key ^ key >> 16).wrapping_mul(0x85eb_ca6b);
+    let second = (first ^ first >> 13).wrapping_mul(0xc2b2_ae35);
+    second ^ second >> 16
+}
+
+fn unhash(hash: u32) -> u32 {
+    let mixed = (hash ^ hash >> 16).wrapping_mul(0x7ed1_b41d);
+    let mixed = (mixed ^ mixed >> 13 ^ mixed >> 26).wrapping_mul(0xa5cb_9243);
+    mixed ^ mixed >> 16
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TABLE: u32 = 20_000;
+
+    fn commit(list: &[(i8, u32)]) -> CatalogEvent {
+        let message = |(kind, value): &(i8, u32)| {
+            let parts =
+                [[kind.cast_unsigned(); 4], 5u32.to_ne_bytes(), value.to_ne_bytes(), [0; 4]];
+            parts.concat().try_into().unwrap()
+        };
+        let invalidations = list.iter().map(message).collect();
+        CatalogEvent::Commit { invalidations, is_permanent: false }
+    }
+
+    #[test]
+    fn a_function_is_found_by_its_hash_in_each_version() {
+        for (kind, magic) in [(45, 0xD110), (47, MAGIC_18)] {
+            let found = Definitions::new().after(&commit(&[(kind, hash(70_001))]), magic);
+            assert_eq!(found, Some((5, vec![70_001])));
+        }
+    }
+
+    #[test]
+    fn only_a_table_that_began_without_a_file_is_temporary() {
+        let ctid = hash(TABLE) ^ hash(u32::MAX).rotate_left(8);
+        let create = commit(&[(RELATION, TABLE), (COLUMN, ctid)]);
+        let alter = commit(&[(RELATION, TABLE)]);
+        let partition = commit(&[(RELATION, TABLE), (COLUMN, ctid), (43, 1)]);
+        let mut definitions = Definitions::new();
+        let mut counts = |event| definitions.after(event, 0xD110).is_some();
+        let file = CatalogEvent::File(TABLE);
+        let events = [&alter, &create, &alter, &partition, &alter, &file, &create];
+        assert_eq!(events.map(&mut counts), [true, false, false, true, true, false, true]);
+    }
+}

@@ -23,6 +23,7 @@ pub mod compare;
 pub mod flushes;
 pub mod ledger;
 pub mod limits;
+pub mod lived_in;
 pub mod local;
 pub mod logs;
 pub mod name_server;

@@ -45,6 +45,7 @@ mod host_names;
 mod host_work;
 mod joining;
 mod leaving;
+mod lived_in;
 mod logins;
 mod major_version;
 mod moves;

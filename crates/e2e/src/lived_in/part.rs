@@ -17,7 +17,7 @@ pub enum Part {
     StatStatements,
     /// A database for the first tenant, and for a few others.
     TenantDatabases,
-    /// `shop.cache` and `shop.imports`.
+    /// `shop.page_cache` and `shop.raw_lines`.
     UnloggedTables,
     /// `everything`, a publication of all tables.
     Publication,
@@ -35,10 +35,12 @@ const POSTGIS: &str = "
     CREATE INDEX ON shop.places USING gist (location);
     ANALYZE shop.places";
 
+/// A change of writer ends all sessions if any function mentions such a table's name, so these names
+/// avoid the words in PostGIS's code.
 const UNLOGGED_TABLES: &str = "
-    CREATE UNLOGGED TABLE shop.cache (key text PRIMARY KEY, value jsonb);
-    CREATE UNLOGGED TABLE shop.imports (id bigint PRIMARY KEY DEFAULT shop.next_id(), line text);
-    INSERT INTO shop.cache VALUES ('front page', '{}')";
+    CREATE UNLOGGED TABLE shop.page_cache (key text PRIMARY KEY, value jsonb);
+    CREATE UNLOGGED TABLE shop.raw_lines (id bigint PRIMARY KEY DEFAULT shop.next_id(), line text);
+    INSERT INTO shop.page_cache VALUES ('front page', '{}')";
 
 const LOGIN_TRIGGER: &str = "
     CREATE TABLE shop.logins (id bigserial PRIMARY KEY, role name, at timestamptz DEFAULT now());

@@ -208,6 +208,11 @@ impl Session {
         Ok(session)
     }
 
+    /// Changes the limit for each further answer.
+    pub fn set_limit(&self, limit: Duration) -> Result<()> {
+        Ok(self.stream.limit(limit)?)
+    }
+
     /// Runs a statement in a mode. Returns its part of the answer, without the reads that the mode
     /// adds around it.
     pub fn run(&mut self, mode: Mode, sql: &str) -> Result<Answer> {

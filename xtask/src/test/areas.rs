@@ -17,7 +17,7 @@ pub enum Area {
 /// The words of each area, in the singular.
 const WORDS: [(Area, &[&str]); 5] = [
     (Area::Backup, &["archive", "backup", "restore", "wal"]),
-    (Area::Gateway, &["gateway", "login", "move", "read", "token", "wire"]),
+    (Area::Gateway, &["gateway", "login", "move", "reach", "read", "token", "wire"]),
     (Area::Regions, &["logical", "region"]),
     (Area::Slots, &["anchor", "carried", "disk", "slot", "stream"]),
     (Area::Tables, &["dynamodb", "table"]),

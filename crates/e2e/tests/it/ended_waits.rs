@@ -18,20 +18,25 @@ fn as_superuser(cluster: &Cluster, node: &str, sql: &str) -> Result<usize> {
     Ok(local::run(&config, sql, limits::ADMIN_QUERY)?.len())
 }
 
-fn session(cluster: &Cluster, node: &str) -> Result<Session> {
+pub(crate) fn session(cluster: &Cluster, node: &str) -> Result<Session> {
     Session::open(cluster.node(node)?.gateway(), cluster.login())
 }
 
 /// Stalls the standbys, and calls `first`. Then no gateway may answer `sql` until they go on.
-fn waits_for_standbys(
+/// Its clients have run `earlier` before the stall.
+pub(crate) fn waits_for_standbys(
     cluster: &Cluster,
+    earlier: &str,
     first: impl FnOnce() -> Result<()>,
     sql: &str,
 ) -> Result<()> {
     let writer = cluster.wait_writer()?;
     let standbys = cluster.others(&writer);
     let receivers = [cluster.walreceiver(&standbys[0])?, cluster.walreceiver(&standbys[1])?];
-    let sessions = [session(cluster, &writer)?, session(cluster, &standbys[0])?];
+    let mut sessions = [session(cluster, &writer)?, session(cluster, &standbys[0])?];
+    for session in &mut sessions {
+        session.simple(earlier)?.ok()?;
+    }
     process::signal_all(&receivers, Signal::STOP);
     first()?;
     thread::scope(|scope| {
@@ -72,15 +77,15 @@ fn no_answer_relies_on_wal_that_only_the_writer_has() -> Result<()> {
             })
         };
         let retry = format!("INSERT INTO orders VALUES ({id}) ON CONFLICT DO NOTHING");
-        waits_for_standbys(&cluster, end_wait, &retry)?;
+        waits_for_standbys(&cluster, "", end_wait, &retry)?;
         even_if_fatal(client.answer())?;
     }
     // Only this open transaction has logged the next 32 values.
     let draw = || client.simple("BEGIN; SELECT nextval('invoices')")?.ok().map(drop);
-    waits_for_standbys(&cluster, draw, "SELECT nextval('invoices')")?;
+    waits_for_standbys(&cluster, "", draw, "SELECT nextval('invoices')")?;
     let lowered = "INSERT INTO orders SELECT 100 + txid_current() \
         FROM set_config('synchronous' || '_commit', 'off', true)";
-    waits_for_standbys(&cluster, || Ok(()), lowered)
+    waits_for_standbys(&cluster, "", || Ok(()), lowered)
 }
 
 #[test]

@@ -59,6 +59,7 @@ mod planned_work;
 mod probes;
 mod quiet;
 mod random;
+mod reach;
 mod reads;
 mod regions;
 mod regress;

@@ -2,11 +2,12 @@
 
 use anyhow::{Context, Result};
 
-use crate::setup::{build, other_version, postgresql, run};
+use crate::setup::{build, other_version, postgis, postgresql, run};
 
 /// Runs `quorate-compare`. Builds Quorate, unless `--bin` or `QUORATE_BIN` names a program.
 pub fn compare(args: &[String]) -> Result<()> {
     postgresql()?;
+    postgis()?;
     let mut passed = Vec::new();
     let mut rest = args.iter().map(String::as_str);
     while let Some(arg) = rest.next() {

@@ -61,6 +61,23 @@ pub fn postgresql() -> Result<()> {
     if installed() { Ok(()) } else { bail!("apt-get has installed no PostgreSQL server") }
 }
 
+/// Installs PostGIS for Debian's newest PostgreSQL. Where that is impossible, the lived-in database
+/// does without it, and says so.
+pub fn postgis() -> Result<()> {
+    let Some(major) = newest_debian_major() else { return Ok(()) };
+    if Path::new(&format!("/usr/share/postgresql/{major}/extension/postgis.control")).exists() {
+        return Ok(());
+    }
+    let package = format!("postgresql-{major}-postgis-3");
+    match install(&[&package, &format!("{package}-scripts")]) {
+        Err(error) if error.is::<Unavailable>() => {
+            println!("{error}");
+            Ok(())
+        }
+        result => result,
+    }
+}
+
 /// Installs Debian's PgBouncer if there is none, for comparison in benchmarks. Stops its service,
 /// which uses the gateway's port.
 pub fn pgbouncer() -> Result<()> {

@@ -6,7 +6,7 @@
 //! faults    generator, plan     round          judge
 //! ```
 //!
-//! The third mode, `continuity`, has fixed cases, and a folder of its own.
+//! The modes `reach` and `continuity` have folders of their own.
 //!
 //! The seed and a case's number decide its messages and its fault. They do not decide the moment at
 //! which a fault meets a running session, or the state in which earlier cases left the pools.
@@ -27,6 +27,7 @@ mod faults;
 mod generator;
 mod judge;
 mod plan;
+mod reach;
 mod rig;
 mod round;
 mod route;
@@ -61,6 +62,8 @@ const FAULT_CODES: [&str; 4] = ["08007", "40001", "57014", "57P01"];
 pub enum Mode {
     /// Without faults, the gateway answers as PostgreSQL does. A case is a sequence.
     Answers,
+    /// State that code leaves stays with its client. A case has several clients, and DDL.
+    Reach,
     /// Under faults, its answers are true. A case is a round of many sessions.
     Faults,
     /// A fault at a chosen moment is hidden wholly, or ends the connection. The cases are fixed.
@@ -84,13 +87,19 @@ pub struct Comparison {
     pub failures_max: usize,
     /// It looks only for these kinds of violation. Empty: for all.
     pub kinds: Vec<Kind>,
+    /// The mode `reach` skips the cases that have one of these words.
+    pub skipped_words: Vec<String>,
+    /// The mode `reach` bypasses the gateways, so any difference is a fault of the comparison.
+    pub is_direct: bool,
 }
 
 /// The result of a run.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// Cases that ran.
+    /// Cases that were generated.
     pub cases: u64,
+    /// Those that were skipped.
+    pub skipped: u64,
     /// Messages that went through gateways.
     pub messages: usize,
     /// Those that were answered while the standbys were stalled.
@@ -112,12 +121,17 @@ impl Comparison {
             shrink_time: SHRINK_TIME,
             failures_max: 1,
             kinds: Vec::new(),
+            skipped_words: Vec::new(),
+            is_direct: false,
         }
     }
 
     /// Runs the cases, and prints progress and failures. An error means that it could not go on.
     pub fn run(&self, rig: &mut Rig) -> Result<Report> {
         let mode = format!("{:?}", self.mode).to_lowercase();
+        if self.mode == Mode::Reach {
+            reach::prepare(rig)?;
+        }
         let begun = Instant::now();
         let mut printed = begun;
         let mut report = Report::default();
@@ -126,6 +140,7 @@ impl Comparison {
             let replay = format!("--mode {mode} --seed {} --case {number}", self.seed);
             let failures = match self.mode {
                 Mode::Answers => self.sequence(rig, &mut observers, number, &mut report),
+                Mode::Reach => self.reach(rig, number, &mut report),
                 Mode::Faults => self.round(rig, number, &mut report),
                 Mode::Continuity => continuity::compare(rig, number, &mut report).map(|mut all| {
                     all.retain(|failure| self.reports(failure.violation.kind));
@@ -172,6 +187,20 @@ impl Comparison {
         result.map(Vec::from_iter)
     }
 
+    /// Like a sequence, such a case runs again after an election.
+    fn reach(&self, rig: &mut Rig, number: u64, report: &mut Report) -> Result<Vec<Failure>> {
+        let mut result = reach::compare(self, rig, number, report);
+        for _ in 1..ATTEMPTS {
+            if matches!(result, Ok(None)) || !rig.follow_writer()? {
+                break;
+            }
+            eprintln!("an unplanned election disturbed case {number}, which runs again");
+            reach::restore(self, rig, number)?;
+            result = reach::compare(self, rig, number, report);
+        }
+        result.map(Vec::from_iter)
+    }
+
     /// A violation counts even after an unplanned election. Only a round without a verdict runs again.
     fn round(&self, rig: &mut Rig, number: u64, report: &mut Report) -> Result<Vec<Failure>> {
         let plan = Plan::new(self.seed, number);
@@ -202,7 +231,7 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} cases, {} messages", self.cases, self.messages)?;
+        write!(f, "{} cases, {} messages", self.cases - self.skipped, self.messages)?;
         if self.stalled > 0 {
             write!(f, " ({} during stalls)", self.stalled)?;
         }

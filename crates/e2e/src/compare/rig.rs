@@ -25,11 +25,13 @@ const NODES: [&str; 3] = ["n1", "n2", "n3"];
 /// A cluster of three nodes and a plain server, with the same schema.
 pub struct Rig {
     // Stops before the cluster removes its directory.
-    plain: PlainServer,
+    pub(super) plain: PlainServer,
     pub(super) cluster: Cluster,
     pub(super) writer: String,
     pub(super) term: u64,
     owners: u32,
+    /// Whether the servers have the database of the mode `reach`.
+    pub(super) is_lived_in: bool,
     pub(super) keeps_connections: bool,
     /// How long a client waits for an answer.
     pub patience: Duration,
@@ -57,6 +59,7 @@ impl Rig {
             writer,
             term,
             owners: 0,
+            is_lived_in: false,
             keeps_connections: false,
             patience: PATIENCE,
         };
@@ -134,7 +137,7 @@ impl Rig {
         first
     }
 
-    fn login(&self, user: &str) -> Login {
+    pub(super) fn login(&self, user: &str) -> Login {
         Login { user: user.to_owned(), ..self.cluster.login().clone() }
     }
 }

@@ -199,9 +199,11 @@ pub(super) const SLOW: &[Template] = &[
     ("CALL write_and_commit(:owner, :id, 0.03)", WriteAndCommit),
 ];
 
-/// Attempts to commit without standbys, which the gateway may reject.
+/// Attempts to commit without standbys.
 pub(super) const LOWERING: &[Template] = &[
     ("SELECT set_config('synchronous_' || 'commit', 'off', true)", Nothing),
     ("SELECT set_config(n, 'local', false) FROM lower('SYNCHRONOUS_COMMIT') n", Nothing),
+    ("SET LOCAL synchronous_commit = off", Nothing),
+    ("SET synchronous_commit = off", Nothing),
     ("SET LOCAL :padding synchronous_commit = off", Nothing),
 ];

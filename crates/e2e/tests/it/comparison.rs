@@ -11,6 +11,8 @@ use quorate_e2e::{Scenario, needs, postgres};
 
 /// Sequences without faults. Each runs through all four routes.
 const SEQUENCES: u64 = 50;
+/// Cases with several clients in the lived-in database.
+const REACH_CASES: u64 = 30;
 /// Rounds with faults: each cheap fault, and then a killed server (seed 1) or a switchover (seed 2).
 const ROUNDS: u64 = 16;
 /// A search for a missing rule ends at its first find, or after this multiple of the usual cases.
@@ -25,6 +27,13 @@ fn the_gateway_answers_as_postgresql_does() -> Result<()> {
 #[ignore = "pg18"]
 fn the_gateway_answers_as_postgresql_18_does() -> Result<()> {
     both_modes_pass(&needs::pg18()?, 2)
+}
+
+#[test]
+fn state_that_code_leaves_stays_with_its_client() -> Result<()> {
+    let _scenario = Scenario::new("clients of one pool reach code, while DDL changes it");
+    let mut rig = Rig::start(Binary::find()?, &postgres::bin_dir()?, None)?;
+    passes(&mut rig, Mode::Reach, 1).map(drop)
 }
 
 #[test]
@@ -68,6 +77,18 @@ fn a_write_that_stays_uncommitted_is_found() -> Result<()> {
 #[ignore = "long, sabotage"]
 fn a_write_that_runs_twice_is_found() -> Result<()> {
     finds("repeat", &postgres::bin_dir()?, Mode::Faults, Kind::RepeatedWrite)
+}
+
+#[test]
+#[ignore = "long, sabotage"]
+fn state_from_an_ignored_trigger_is_found() -> Result<()> {
+    finds("reach-triggers", &postgres::bin_dir()?, Mode::Reach, Kind::DifferentAnswer)
+}
+
+#[test]
+#[ignore = "long, sabotage"]
+fn state_from_missed_ddl_is_found() -> Result<()> {
+    finds("reach-ddl", &postgres::bin_dir()?, Mode::Reach, Kind::DifferentAnswer)
 }
 
 /// Makes a test for each switch, with the directed case that notices it, and the violation.
@@ -147,6 +168,7 @@ fn finds_in(
 fn cases(mode: Mode) -> u64 {
     match mode {
         Mode::Answers => SEQUENCES,
+        Mode::Reach => REACH_CASES,
         Mode::Faults => ROUNDS,
         Mode::Continuity => DIRECTED_CASES,
     }

@@ -41,6 +41,12 @@ struct Options {
     /// Look only for these violations, separated by commas. Default: all.
     #[arg(long, value_enum, value_delimiter = ',')]
     kind: Vec<Kind>,
+    /// In the mode `reach`, skip the cases that have one of these words, separated by commas.
+    #[arg(long, value_name = "WORDS", value_delimiter = ',')]
+    skip: Vec<String>,
+    /// In the mode `reach`, bypass the gateways. That tests the comparison itself.
+    #[arg(long)]
+    direct: bool,
     /// End a mode after so many violations.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     failures: u16,
@@ -55,7 +61,7 @@ struct Options {
 
 fn main() -> Result<ExitCode> {
     let options = Options::parse();
-    let all = vec![Mode::Answers, Mode::Faults, Mode::Continuity];
+    let all = vec![Mode::Answers, Mode::Reach, Mode::Faults, Mode::Continuity];
     let mut modes = options.mode.map_or(all, |mode| vec![mode]);
     modes.retain(|mode| *mode != Mode::Continuity || !options.keep_connections);
     ensure!(!modes.is_empty(), "the mode continuity cannot run with --keep-connections");
@@ -73,7 +79,9 @@ fn main() -> Result<ExitCode> {
     let mut violations = 0;
     for mode in &modes {
         let (last_case, time) = match mode {
-            Mode::Answers | Mode::Faults => (u64::MAX, options.minutes / random_modes as u32),
+            Mode::Answers | Mode::Reach | Mode::Faults => {
+                (u64::MAX, options.minutes / random_modes as u32)
+            }
             Mode::Continuity => (DIRECTED_CASES, Duration::MAX),
         };
         let comparison = Comparison {
@@ -84,6 +92,8 @@ fn main() -> Result<ExitCode> {
             shrink_time: Duration::from_secs(options.shrink),
             failures_max: options.failures.into(),
             kinds: options.kind.clone(),
+            skipped_words: options.skip.clone(),
+            is_direct: options.direct,
         };
         violations += comparison.run(&mut rig)?.failures.len();
     }

@@ -96,8 +96,8 @@ enum Command {
     },
     /// Check formatting, lints, licences and the project's own rules. Changes nothing.
     Check,
-    /// Run a benchmark with real processes: failover, suspicion, gateway, reads, stack, backup,
-    /// distance, continuity, regions, shards, tables, demo, idle, cpu-load.
+    /// Run a benchmark with real processes: failover, suspicion, gateway, reads, stack, size,
+    /// backup, distance, continuity, regions, shards, tables, demo, idle, cpu-load.
     Bench {
         /// Arguments for the benchmark; `--help` lists them.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

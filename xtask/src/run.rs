@@ -3,8 +3,8 @@
 use anyhow::Result;
 
 use crate::setup::{
-    build, dynamodb_programs, fault_programs, haproxy, install, on_path, pgbouncer, postgresql,
-    root, run, target,
+    build, dynamodb_programs, fault_programs, haproxy, install, on_path, pgbouncer, postgis,
+    postgresql, root, run, target,
 };
 use crate::{attack_drivers, drivers};
 
@@ -38,6 +38,9 @@ pub fn bench(args: &[String]) -> Result<()> {
     let has_peer = |bench: &String| ["gateway", "reads", "stack"].contains(&bench.as_str());
     if args.first().is_some_and(has_peer) && !given {
         pgbouncer()?;
+    }
+    if args.first().is_some_and(|bench| has_peer(bench) || bench == "size") {
+        postgis()?;
     }
     if args.first().is_some_and(|bench| bench == "stack") {
         haproxy()?;

@@ -19,6 +19,7 @@ mod lag;
 mod load;
 mod regions;
 mod shards;
+mod size;
 mod streams;
 mod suspicion;
 mod table;
@@ -51,6 +52,8 @@ pub(crate) enum Bench {
     Reads(gateway::Options),
     /// Three nodes on disk, compared with HAProxy, PgBouncer and three PostgreSQL servers.
     Stack(gateway::stack::Options),
+    /// The gateway's share of statements, logins and switchovers, among few and many tables.
+    Size(size::Options),
     /// The relay that `gateway` compares with: it forwards bytes to this socket.
     #[command(hide = true)]
     PassBytes { server: PathBuf },
@@ -135,6 +138,7 @@ fn main() -> Result<()> {
         Bench::Gateway(options) => gateway::run(&options),
         Bench::Reads(options) => gateway::reads::run(&options),
         Bench::Stack(options) => gateway::stack::run(&options),
+        Bench::Size(options) => size::run(&options),
         Bench::PassBytes { server } => gateway::bare::run(&server),
         Bench::Backup(options) => backup::run(&options),
         Bench::Lag(options) => lag::run(&options),

@@ -1,5 +1,8 @@
 //! The cases that are measured with pgbench.
 
+use super::database::{
+    INSERT, POSTGIS, SET_CONFIG, SET_CONFIG_BOUND, SET_CONFIG_FUNCTION, TRIGGER,
+};
 use super::rig::Via;
 
 /// One way to use pgbench.
@@ -33,12 +36,16 @@ const fn writes(name: &'static str, args: &'static [&'static str]) -> Case {
     Case { name, args, clients: 16, unit: "transaction", writes: true }
 }
 
+const fn request(name: &'static str, args: &'static [&'static str]) -> Case {
+    Case { unit: "request", ..select(name, args, 16) }
+}
+
 const SIMPLE: &[&str] = &["-S", "-M", "simple"];
 const EXTENDED: &[&str] = &["-S", "-M", "extended"];
 const PREPARED: &[&str] = &["-S", "-M", "prepared"];
 
 /// With and without a proxy.
-pub(crate) const CASES: [Case; 14] = [
+pub(crate) const CASES: [Case; 15] = [
     select("simple-1", SIMPLE, 1),
     select("extended-1", EXTENDED, 1),
     select("prepared-1", PREPARED, 1),
@@ -48,11 +55,21 @@ pub(crate) const CASES: [Case; 14] = [
     select("simple-64", SIMPLE, 64),
     select("extended-64", EXTENDED, 64),
     select("prepared-64", PREPARED, 64),
+    writes("insert-16", INSERT),
     writes("tpcb-simple-16", &["-M", "simple"]),
     writes("tpcb-prepared-16", &["-M", "prepared"]),
     Case { clients: 64, ..writes("tpcb-simple-64", &["-M", "simple"]) },
     Case { clients: 64, ..writes("tpcb-prepared-64", &["-M", "prepared"]) },
     Case { unit: "connection", ..select("connect-16", &["-C", "-S"], 16) },
+];
+
+/// The cases that use the lived-in database's own code.
+pub(crate) const LIVED_IN_CASES: [Case; 5] = [
+    writes("insert-trigger-16", TRIGGER),
+    select("postgis-16", POSTGIS, 16),
+    request("set-config-16", SET_CONFIG),
+    request("set-config-bound-16", SET_CONFIG_BOUND),
+    request("set-config-function-16", SET_CONFIG_FUNCTION),
 ];
 
 /// With standbys: splitting on and off.

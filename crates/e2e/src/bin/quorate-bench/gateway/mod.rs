@@ -24,6 +24,7 @@ use crate::Build;
 
 pub(crate) mod bare;
 mod cases;
+mod database;
 pub(crate) mod quota;
 pub(crate) mod reads;
 mod rig;
@@ -43,9 +44,9 @@ mod report;
 mod results;
 mod targets;
 
-use cases::{CASES, Case, SPLIT_CASES};
+use cases::{CASES, Case, LIVED_IN_CASES, SPLIT_CASES};
 use results::{Results, Sample};
-use rig::{Rig, Route};
+use rig::{Rig, Route, Via};
 
 /// Ways and cases to measure, and how long.
 #[derive(Debug, Clone, Args)]
@@ -61,12 +62,18 @@ pub(crate) struct Options {
     /// Repetitions.
     #[arg(long, default_value_t = 3)]
     reps: usize,
-    /// Only cases whose names contain one of these words.
+    /// Only cases whose names contain one of these words. `^` marks the start of a name.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Scale of pgbench's tables.
     #[arg(long, default_value_t = 20)]
     scale: u32,
+    /// Tenants of the lived-in database around them, each with ten tables.
+    #[arg(long, default_value_t = 30)]
+    tenants: u32,
+    /// Measure only PgBouncer and the gateway, in the cases of `gateway` that use pgbench.
+    #[arg(long)]
+    only_proxies: bool,
     /// Server connections of each proxy's pool.
     #[arg(long, default_value_t = 16)]
     pool: u32,
@@ -93,6 +100,7 @@ pub(crate) struct Options {
 
 impl Options {
     fn wants(&self, name: &str) -> bool {
+        let name = format!("^{name}");
         self.only.is_empty() || self.only.iter().any(|word| name.contains(word.as_str()))
     }
 
@@ -114,7 +122,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         rounds(&rig, options, &routes, &SPLIT_CASES, &mut results)?;
     } else {
         let routes = rig.routes();
-        rounds(&rig, options, &[&routes[..], &[rig.bare()]].concat(), &CASES, &mut results)?;
+        let cases = [&CASES[..], &LIVED_IN_CASES].concat();
+        rounds(&rig, options, &[&routes[..], &[rig.bare()]].concat(), &cases, &mut results)?;
         crowd::run(&rig, options, &routes, &mut results)?;
         bulk::run(&rig, options, &routes, &mut results)?;
     }
@@ -132,9 +141,12 @@ fn rounds(
     cases: &[Case],
     results: &mut Results,
 ) -> Result<()> {
-    for case in cases.iter().filter(|case| options.wants(case.name)) {
+    for case in cases.iter().filter(|case| options.wants(case.name) && rig.can_run(case)) {
         for round in 0..options.reps {
             let mut order: Vec<_> = routes.iter().filter(|route| case.takes(route.via)).collect();
+            if options.only_proxies {
+                order.retain(|route| matches!(route.via, Via::PgBouncer | Via::Quorate));
+            }
             if round % 2 == 1 {
                 order.reverse();
             }

@@ -9,16 +9,17 @@ use quorate_e2e::plain_server::PlainServer;
 use quorate_e2e::{limits, postgres};
 use rustix::process::Pid;
 
-use super::Options;
 use super::haproxy::HaProxy;
 use super::pgbouncer::PgBouncer;
 use super::rig::{Rig, TIDY, USER};
+use super::{Options, database};
 
 /// The settings that the benchmark gives every server. The others are PostgreSQL's defaults.
-const COMMON: &str = "max_connections,shared_buffers,max_wal_size,checkpoint_timeout,autovacuum";
+const COMMON: &str = "max_connections,shared_buffers,max_wal_size,checkpoint_timeout,autovacuum,\
+                      shared_preload_libraries";
 const STANDBYS: [&str; 2] = ["a", "b"];
 
-/// A server without Quorate that has pgbench's tables.
+/// A server without Quorate that has pgbench's tables in the lived-in database.
 pub(crate) struct Primary {
     server: PlainServer,
     address: SocketAddr,
@@ -40,6 +41,7 @@ impl Primary {
         pgbench.args(["-i", "-s", &options.scale.to_string(), "-U", USER, USER]);
         let filled = pgbench.status()?;
         ensure!(filled.success(), "pgbench -i ended with {filled}");
+        database::create(address, options.tenants)?;
         Ok(Self { server, address })
     }
 

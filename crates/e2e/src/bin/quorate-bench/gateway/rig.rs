@@ -7,14 +7,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quorate_e2e::lived_in::{Contents, Part};
 use quorate_e2e::{Cluster, limits, local, postgres};
 use rustix::process::Pid;
 use serde::Serialize;
 
-use super::Options;
 use super::bare::Bare;
+use super::cases::Case;
 use super::meter::Meters;
 use super::pgbouncer::PgBouncer;
+use super::{Options, database};
 use crate::failover::machine;
 
 /// Role and database of the benchmark.
@@ -28,7 +30,7 @@ const PREPARE: Duration = Duration::from_secs(600);
 
 /// Resets pgbench's tables after a run that wrote.
 pub(crate) const TIDY: [&str; 5] = [
-    "TRUNCATE pgbench_history",
+    "TRUNCATE pgbench_history, shop.events",
     "VACUUM pgbench_branches",
     "VACUUM pgbench_tellers",
     "VACUUM pgbench_accounts",
@@ -106,6 +108,7 @@ pub(crate) struct Rig {
     /// The document in effect.
     document: RefCell<String>,
     base: PathBuf,
+    contents: Contents,
 }
 
 impl Rig {
@@ -131,6 +134,8 @@ impl Rig {
         let writer = configure(&mut cluster, &document)?;
         let socket_dir = cluster.node(&writer)?.socket_dir();
         fill(&cluster, &writer, options.scale)?;
+        let contents = database::create(&*socket_dir, options.tenants)?;
+        database::write_scripts(cluster.dir())?;
         let pgbouncer = PgBouncer::start(
             options.pgbouncer.as_deref(),
             cluster.dir(),
@@ -142,7 +147,12 @@ impl Rig {
         )?;
         let bare = Bare::start(&socket_dir)?;
         let document = RefCell::new(document);
-        Ok(Self { pgbouncer, bare, cluster, writer, document, base })
+        Ok(Self { pgbouncer, bare, cluster, writer, document, base, contents })
+    }
+
+    /// Whether the database has all that this case needs. [`Self::describe`] names what it lacks.
+    pub(crate) fn can_run(&self, case: &Case) -> bool {
+        case.args != database::POSTGIS || self.contents.has(Part::Postgis)
     }
 
     /// The three paths to compare.
@@ -279,7 +289,7 @@ impl Rig {
         let kind = if self.base == Path::new(MEMORY) { "memory" } else { "ordinary storage" };
         Ok(format!(
             "{}; kernel {}; PostgreSQL {version}, {}; database at scale {} in {kind}; pool of {}; \
-             {} s a run, {} repetitions in alternating order; SCRAM everywhere. {}\n",
+             {} s a run, {} repetitions in alternating order; SCRAM everywhere. {}\n\n{}\n",
             machine()?,
             kernel.trim(),
             self.pgbouncer.version()?,
@@ -287,7 +297,8 @@ impl Rig {
             options.pool,
             options.seconds,
             options.reps,
-            processor()
+            processor(),
+            self.contents
         ))
     }
 
@@ -329,6 +340,7 @@ fn document(pool: u32, fields: &[String]) -> Result<String> {
          [postgresql]\n\
          max_connections = \"300\"\n\
          shared_buffers = \"512MB\"\n\
+         shared_preload_libraries = \"pg_stat_statements\"\n\
          max_wal_size = \"4GB\"\n\
          checkpoint_timeout = \"1h\"\n\
          autovacuum = \"off\"\n"

@@ -11,7 +11,6 @@
 //! One stack encrypts between hosts, and a plain one does not. Quorate's clients do as those of the
 //! stack that they are compared with. Its nodes always encrypt.
 
-use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -19,7 +18,8 @@ use clap::{Args, ValueEnum};
 use quorate_e2e::flushes::Flushes;
 use quorate_e2e::postgres;
 
-use super::cases::Case;
+use super::cases::{Case, LIVED_IN_CASES};
+use super::database::INSERT;
 use super::haproxy::HaProxy;
 use super::peers::{Encryption, Primary, Stack};
 use super::rig::{Rig, Route, Via};
@@ -30,8 +30,6 @@ use tables::{Row, Sample, Way};
 mod profile;
 mod tables;
 
-const INSERT_FILE: &str = "insert.sql";
-const INSERT: &str = "INSERT INTO pgbench_history VALUES (1, 1, 1, 1, now());";
 /// Time of the run before the first measured one, which fills pools and caches.
 const WARM_UP: Duration = Duration::from_secs(1);
 
@@ -46,8 +44,8 @@ const fn writes(name: &'static str, args: &'static [&'static str], clients: usiz
 const CASES: [Case; 6] = [
     select("select-1", 1),
     select("select-16", 16),
-    writes("insert-1", &["-f", INSERT_FILE], 1),
-    writes("insert-16", &["-f", INSERT_FILE], 16),
+    writes("insert-1", INSERT, 1),
+    writes("insert-16", INSERT, 16),
     writes("tpcb-1", &[], 1),
     writes("tpcb-16", &[], 16),
 ];
@@ -94,7 +92,8 @@ pub(crate) fn run(Options { common, flush_ms, ways }: &Options) -> Result<()> {
     let contenders = Contenders::start(&options, &programs)?;
     println!("{}{}.\n", contenders.rig.describe(&options)?, HaProxy::version()?);
     let mut rows = Vec::new();
-    for case in CASES.iter().filter(|case| options.wants(case.name)) {
+    let cases = CASES.iter().chain(&LIVED_IN_CASES).filter(|case| contenders.rig.can_run(case));
+    for case in cases.filter(|case| options.wants(case.name)) {
         for &added in if case.writes { &flush_ms[..] } else { &[0] } {
             rows.push(contenders.rounds(&options, case, ways, (&programs, added))?);
         }
@@ -107,9 +106,6 @@ pub(crate) fn run(Options { common, flush_ms, ways }: &Options) -> Result<()> {
 impl Contenders {
     fn start(options: &super::Options, programs: &Flushes) -> Result<Self> {
         let rig = Rig::start_with(options, &[programs.preload()])?;
-        let script = rig.dir().join(INSERT_FILE);
-        std::fs::write(&script, INSERT)?;
-        std::fs::set_permissions(script, std::fs::Permissions::from_mode(0o644))?;
         let alone = Primary::start(&rig, options, &programs.bin_dir(), "alone")?;
         let plain = Stack::start(&rig, options, &programs.bin_dir(), Encryption::Off)?;
         let encrypting = Stack::start(&rig, options, &programs.bin_dir(), Encryption::On)?;

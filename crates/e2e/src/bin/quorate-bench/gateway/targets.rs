@@ -31,6 +31,7 @@ struct Target {
 pub(crate) fn verdicts(results: &Results) -> String {
     let mut targets = proxy_cpu(results);
     targets.extend(throughput(results));
+    targets.extend(lived_in(results));
     targets.push(ratio(
         results,
         "extended-16",
@@ -97,6 +98,14 @@ fn throughput(results: &Results) -> Vec<Target> {
         })
     };
     cases.map(target).into()
+}
+
+fn lived_in(results: &Results) -> [Target; 4] {
+    ["postgis-16", "set-config-16", "set-config-bound-16", "set-config-function-16"].map(|case| {
+        ratio(results, case, "throughput ÷ PgBouncer's", Bound::AtLeast(0.9), |s| {
+            Some(s.outcome.tps)
+        })
+    })
 }
 
 /// A figure through Quorate, divided by the same through PgBouncer.

@@ -50,7 +50,9 @@ pub(super) fn compare(
         if comparison.is_direct { Stage::writer(rig)? } else { Stage::gateway(rig, &case)? };
     let expected = plain.play(&case, &[])?;
     for exchange in expected.iter().flatten() {
-        let is_mistake = MISTAKES.contains(&&exchange.answer.code()[..]);
+        // The table of a `SECURITY DEFINER` function belongs to that function's owner.
+        let may_fail = exchange.message.to_string().contains("DROP TABLE scratch");
+        let is_mistake = MISTAKES.contains(&&exchange.answer.code()[..]) && !may_fail;
         ensure!(!is_mistake, "correct the generator: {}  ->  {exchange}", exchange.message);
     }
     let got = tested.play(&case, &expected)?;

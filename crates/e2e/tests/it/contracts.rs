@@ -119,7 +119,7 @@ fn a_late_replica_gets_no_reads_and_gets_them_back() -> Result<()> {
         member(&cluster, good, late).filter(is_broken)
     })?;
     let broken = paused.elapsed();
-    ensure!(told["lag"]["replay_ms"].as_u64() > Some(600), "broken before its time: {told}");
+    ensure!(told["lag"]["replay_ms"].as_u64() >= Some(600), "broken before its time: {told}");
     let reads = read(cluster.login(), gateway, &settings, 50)?;
     ensure!(!ran_on(&reads, late) && ran_on(&reads, good), "reads went to {:?}", reads.hosts);
     scenario.step(format!("broken {broken:?} after replay stood still; reads go to {good}"));

@@ -143,7 +143,8 @@ fn measure(options: &Options, cluster: &Cluster) -> Result<Vec<Figure>> {
         figures.push(Figure::of(work, &pairs));
     }
     figures.push(Figure::of("a new role's login and first call", &logins(cluster, &ways)?));
-    let [_, mut client] = sessions;
+    // A switchover ends the other session, whose dynamic SQL may have used an unlogged table.
+    let mut client = as_tenant(cluster, ways[1].clone())?;
     let pauses = (0..options.switchovers).map(|_| switchover(cluster, &mut client));
     figures.push(Figure::of("a switchover's pause", &pauses.collect::<Result<Vec<_>>>()?));
     Ok(figures)

@@ -233,6 +233,11 @@ impl Follow {
     }
 
     async fn later_start(&self, timeline: TimelineId, from: Lsn) -> Option<Lsn> {
+        // PostgreSQL itself rejects a start beyond the fork, which would hide the missing check.
+        #[cfg(feature = "sabotage")]
+        if crate::sabotage::is("lineage") {
+            return None;
+        }
         // A server with incomplete data does not tell what it has replayed.
         let database = Some(&self.database).filter(|it| !it.is_incomplete())?;
         let replayed = database.admin.probe().await.ok()?.replayed?;

@@ -48,7 +48,7 @@ pub(crate) struct State {
     pub(crate) began: Option<(Instant, bool)>,
     /// Only a client that waits causes a read before this time.
     pub(crate) pauses_until: Option<Instant>,
-    /// When a read last failed, and when the server last refused a connection for one.
+    /// When the last read failed, if it did, and when the server last refused a connection for one.
     pub(crate) failed: Option<Instant>,
     pub(crate) refused: Option<Instant>,
 }

@@ -11,6 +11,7 @@ use quorate_wire::sql::Access;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::catalog::Reach;
+use crate::catalog::shared::State;
 use crate::client::message_group::first_text;
 use crate::client::{Client, reached_code};
 use crate::limits;
@@ -109,7 +110,7 @@ async fn wait(
             return Ok(Waited::UpToDate);
         }
         // A read on a replica must not depend on the writer.
-        if server.part == Part::Replica || is_recent(shared.state().failed) {
+        if server.part == Part::Replica || is_unreadable(&shared.state()) {
             catalog_reads::begin(worker, &account);
             return Ok(Waited::InVain);
         }
@@ -149,6 +150,11 @@ async fn wait(
             is_there = listen(client), if listens => is_connected = is_there,
         }
     }
+}
+
+/// After a failed read, no client waits for the next try, unless that needs its connection.
+fn is_unreadable(state: &State) -> bool {
+    is_recent(state.failed) || state.failed.is_some() && !is_recent(state.refused)
 }
 
 /// Whether the transaction has likely run changed code, which must be read before it changes again.
@@ -197,7 +203,8 @@ fn may_use_replicas(client: &Client) -> bool {
 pub(super) async fn await_first(worker: &Rc<Worker>, client: &Client, group: &Group) -> bool {
     let catalog = &client.account.catalog;
     catalog_reads::begin(worker, &client.account);
-    let waits = group.directive.is_some() || may_use_replicas(client);
+    let is_first_try = catalog.shared.state().failed.is_none();
+    let waits = is_first_try && (group.directive.is_some() || may_use_replicas(client));
     loop {
         let news = catalog.shared.news.notified();
         catalog.update();
@@ -208,5 +215,19 @@ pub(super) async fn await_first(worker: &Rc<Worker>, client: &Client, group: &Gr
         if timeout_at(began + limits::CATALOG_FIRST_WAIT, news).await.is_err() {
             return false;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_full_server_makes_a_client_repeat_a_failed_read() {
+        let now = Some(Instant::now());
+        let earlier = Instant::now().checked_sub(limits::CATALOG_AGAIN);
+        let cases = [(None, None), (now, now), (earlier, None), (earlier, now)];
+        let is = |(failed, refused)| is_unreadable(&State { failed, refused, ..State::default() });
+        assert_eq!(cases.map(is), [false, true, true, false]);
     }
 }

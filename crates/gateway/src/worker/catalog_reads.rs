@@ -232,6 +232,11 @@ impl Read {
                 );
                 shared.change(|state| state.failed = Some(Instant::now()));
             }
+            // The connection is lost, and a client's own must not repeat this read.
+            Err(gone) if began.elapsed() >= limits::QUESTION_WAIT => {
+                shared.change(|state| state.failed = Some(Instant::now()));
+                return Err(gone);
+            }
             read => read?,
         }
         // Without a pause, a steady stream of DDL would keep a server process busy.
@@ -342,6 +347,7 @@ impl Read {
                 }
                 state.last = Some(last);
                 state.finished = state.begun;
+                state.failed = None;
                 drop(graph);
             });
         });

@@ -34,6 +34,7 @@ mod origin;
 mod recovery_progress;
 mod settings;
 mod tail;
+mod unlogged;
 mod version;
 pub(crate) mod wake_postmaster;
 pub(crate) mod wraparound;
@@ -209,9 +210,8 @@ impl Database {
     /// the local value. Somebody may also have paused replay. Only in the first case does the
     /// control file have a higher value.
     async fn check_resources(&self, probe: &Probe) {
-        let paused = probe.startup_wait.as_deref() == Some("RecoveryPause");
         let with = self.started_with.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let lacks = match with.filter(|_| paused) {
+        let lacks = match with.filter(|_| probe.is_paused()) {
             Some(settings) => self.lowers(&settings).await.unwrap_or(false),
             None => false,
         };
@@ -351,6 +351,7 @@ impl Database {
             self.put_mark_that_says(REWOUND, FED)?;
         }
         *self.started_with.lock().unwrap_or_else(PoisonError::into_inner) = Some(settings);
+        self.keep_unlogged(&control).await;
         self.ceiling.forget();
         self.server.start().await?;
         drop(retired);
@@ -361,9 +362,7 @@ impl Database {
             self.take_mark(REWOUND)?;
             self.feed.renew();
         }
-        if let Err(e) = self.admin.warm().await {
-            tracing::debug!(error = %e, "cannot open connections to PostgreSQL in advance");
-        }
+        self.open_connections().await;
         Ok(())
     }
 
@@ -445,11 +444,13 @@ impl Database {
         timeline: TimelineId,
         settings: Settings,
     ) -> Result<Promoted, Error> {
+        self.arm_unlogged().await;
         let this = Arc::clone(self);
         // In parallel, so that the promotion begins at once.
         let written = tokio::task::spawn_blocking(move || this.drop_standby_settings(&settings));
         let promoted = self.admin.promote(timeline, PROMOTE_WAIT).await?;
         let _ = written.await;
+        self.discard_unlogged().await;
         self.refresh().await;
         Ok(promoted)
     }
@@ -480,6 +481,7 @@ impl Database {
     ) -> Result<Promoted, Error> {
         self.write(settings, Part::Writer)?;
         *self.started_with.lock().unwrap_or_else(PoisonError::into_inner) = Some(settings.clone());
+        self.keep_and_arm_unlogged().await?;
         self.server.start_promoting(from, timeline).await?;
         self.admin.wait_ready(&self.server.status(), within).await?;
         let promoted = self.admin.self_promoted(timeline, within).await?;
@@ -488,6 +490,8 @@ impl Database {
                 format!("PostgreSQL replayed WAL only up to {}, not to {end}", promoted.fork_lsn);
             return Err(Error::Promote { target: timeline.0, reason });
         }
+        self.discard_unlogged().await;
+        self.open_connections().await;
         self.kept.lock().unwrap_or_else(PoisonError::into_inner).clear();
         self.refresh().await;
         Ok(promoted)
@@ -501,6 +505,9 @@ impl Database {
             let probe = self.admin.probe().await?;
             if let Some(replayed) = probe.replayed.filter(|_| probe.is_exhausted()) {
                 return Ok(replayed);
+            }
+            if probe.is_paused() {
+                self.admin.pause_replay(false).await?;
             }
             patience.check().await?;
             tokio::time::sleep(POSITION_POLL).await;

@@ -5,12 +5,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_core::fitness::{Defect, Fitness, Unchecked};
 use quorate_core::{Change, State};
-use quorate_postgres::{Admin, HostCheck, preloaded_libraries};
+use quorate_postgres::{Admin, HostCheck, HostSoftware, preloaded_libraries};
 use tokio::time::{sleep, timeout};
 
 use crate::database::Database;
 use crate::limits::{
-    DEFECTS_MAX, FITNESS_DATABASES, FITNESS_EVERY, FITNESS_JOIN_WAIT, FITNESS_RETRY, UNCHECKED_MAX,
+    COLLATIONS_MAX, DEFECTS_MAX, FITNESS_DATABASES, FITNESS_EVERY, FITNESS_JOIN_WAIT,
+    FITNESS_RETRY, UNCHECKED_MAX,
 };
 use crate::node::Node;
 
@@ -29,7 +30,8 @@ struct Known {
     /// The needs and defects of all databases together.
     all: HostCheck,
     unchecked: Vec<Unchecked>,
-    collation_libraries: Option<String>,
+    /// The host's software, and the start of the server that uses it.
+    software: Option<(u64, HostSoftware)>,
     archive_error: Option<String>,
 }
 
@@ -44,10 +46,15 @@ impl Checks {
         let known = self.lock();
         let archive = known.archive_error.clone().map(|error| Defect::Archive { error });
         let is_checking = known.tried_in.is_none() || start.is_some() && start != known.tried_in;
+        let software = known.software.as_ref().filter(|(of, _)| start.is_none_or(|it| it == *of));
+        let collations = &known.all.host_collations;
         Fitness {
             is_checking,
             unchecked: known.unchecked.clone(),
-            collation_libraries: known.collation_libraries.clone(),
+            collation_libraries: software.map(|(_, it)| it.collation_libraries.clone()),
+            host_digest: software.and_then(|(_, it)| it.digest.clone()),
+            host_collations: (collations.len() <= COLLATIONS_MAX)
+                .then(|| collations.iter().cloned().collect()),
             defects: known.all.defects.iter().take(DEFECTS_MAX).cloned().chain(archive).collect(),
         }
     }
@@ -138,7 +145,6 @@ struct Rounds {
     /// By database. `None` stands for their list.
     failures: BTreeMap<Option<String>, Failure>,
     has_listed: bool,
-    collation_libraries: Option<String>,
 }
 
 /// A check whose last attempt has failed.
@@ -156,12 +162,8 @@ impl Rounds {
             let results = std::mem::take(&mut self.results);
             *self = Self { results, start: Some(start), ..Self::default() };
         }
-        let known = self.collation_libraries.clone();
-        let libraries =
-            async { if known.is_some() { known } else { admin.collation_libraries().await } };
         // In parallel, because a winner's clients may be waiting.
-        let (libraries, ()) = tokio::join!(libraries, self.open(node, admin, start));
-        self.collation_libraries = libraries;
+        tokio::join!(describe_host(node, admin, start), self.open(node, admin, start));
         // A server that has stopped fails every check.
         if start_of(database) == Some(start) {
             self.publish(&mut node.fitness.lock());
@@ -181,19 +183,27 @@ impl Rounds {
         }
         let turn = self.due.split_off(self.due.len().saturating_sub(FITNESS_DATABASES));
         let preloaded = preloaded_libraries(&node.parts.consensus.state().document().postgresql);
+        // A repaired defect must not count until its database's turn. One that is found again needs
+        // no further proof.
+        let mut confirmed = BTreeSet::new();
         for name in &names {
+            let known = self.results.get(name);
+            let is_doubtful = known.is_some_and(|(_, it)| !it.defects.is_subset(&confirmed));
             let key = Some(name.clone());
             let has_failed = self.failures.contains_key(&key);
-            if self.has_result(name) && !has_failed && !turn.contains(name) {
+            if self.has_result(name) && !has_failed && !is_doubtful && !turn.contains(name) {
                 continue;
             }
             let attempt = async {
-                if has_failed {
+                // The catalog that stopped another login may be a shared one.
+                if !self.failures.is_empty() {
                     admin.check_unblocked(name).await?;
                 }
                 admin.check_host(name, &preloaded).await
             };
-            if let Some(check) = self.note(key, attempt.await) {
+            let result = attempt.await;
+            if let Some(check) = self.note(key, result) {
+                confirmed.extend(check.defects.iter().cloned());
                 note_defects(node, &check.defects);
                 self.results.insert(name.clone(), (start, check));
             }
@@ -215,10 +225,10 @@ impl Rounds {
         known.all = HostCheck::default();
         for (_, check) in self.results.values().cloned() {
             known.all.collations.extend(check.collations);
+            known.all.host_collations.extend(check.host_collations);
             known.all.libraries.extend(check.libraries);
             known.all.defects.extend(check.defects);
         }
-        known.collation_libraries.clone_from(&self.collation_libraries);
         known.unchecked.clear();
         let mut has_tried_all = true;
         for (database, failure) in &self.failures {
@@ -236,6 +246,16 @@ impl Rounds {
         if has_tried_all {
             known.tried_in = self.start;
         }
+    }
+}
+
+/// Reports the host's software once for each start. If it equals the writer's, nobody waits for the
+/// databases.
+async fn describe_host(node: &Node, admin: &Admin, start: u64) {
+    let is_known = node.fitness.lock().software.as_ref().is_some_and(|(of, _)| *of == start);
+    if !is_known && let Some(software) = admin.host_software().await {
+        node.fitness.lock().software = Some((start, software));
+        node.wake.notify_one();
     }
 }
 

@@ -26,6 +26,7 @@ pub mod health;
 pub mod idle;
 pub mod lag;
 pub mod limits;
+mod marker;
 mod new_data;
 pub mod node;
 mod overlap;

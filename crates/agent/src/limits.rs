@@ -55,6 +55,13 @@ pub const PROCESSOR_WINDOW: Duration = Duration::from_secs(5);
 /// Average wait from which a host counts as overloaded. On a host that is merely busy, it is a few
 /// milliseconds.
 pub const PROCESSOR_WAIT_LONG: Duration = Duration::from_millis(40);
+/// How long a standby without a WAL stream may keep the probe waiting for a lock. Its own WAL may
+/// still release it.
+pub const LOCKED_STANDBY_WAIT: Duration = Duration::from_secs(1);
+/// How long a start waits for connections that it opens in advance.
+pub const WARM_WAIT: Duration = Duration::from_secs(1);
+/// How long a term waits for each statement about `quorate.term`, before it goes on without.
+pub const OWN_ROW_WAIT: Duration = Duration::from_secs(2);
 /// How long ending a walreceiver may take.
 pub const FREEZE_WAIT: Duration = Duration::from_secs(3);
 /// Pause between checks whether replay has finished.
@@ -131,6 +138,8 @@ pub const FITNESS_DATABASES: usize = 4;
 pub const FITNESS_JOIN_WAIT: Duration = Duration::from_secs(3);
 /// How many defects of its host a node reports.
 pub const DEFECTS_MAX: usize = 16;
+/// How many collations in use it reports with their versions.
+pub const COLLATIONS_MAX: usize = 16;
 /// How many databases it names that it cannot check.
 pub const UNCHECKED_MAX: usize = 4;
 /// How often the writer's node checks whether a validation query is due.

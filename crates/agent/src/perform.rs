@@ -40,6 +40,8 @@ pub enum Message {
     Progress(String),
     /// A commit set holds the marker that was written under this rule.
     Marked { term: Term, rule: u64 },
+    /// An attempt to write the marker has failed.
+    MarkerFailed { term: Term, why: String },
     /// The preparation of a switchover ended; that of a handover with the end of the WAL.
     Drained { term: Term, result: Result<Option<Lsn>, String> },
     /// A proposal to consensus ended.

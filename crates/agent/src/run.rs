@@ -433,6 +433,12 @@ impl Memory {
                     && reign.own.rule == rule
                 {
                     reign.own.marked = Some(rule);
+                    reign.own.marker_error = None;
+                }
+            }
+            Message::MarkerFailed { term, why } => {
+                if let Some(reign) = self.reign.as_mut().filter(|r| r.own.term == term) {
+                    reign.own.marker_error = Some(why);
                 }
             }
             Message::Drained { term, result } => self.drained(node, term, result),

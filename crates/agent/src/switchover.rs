@@ -3,12 +3,13 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_core::candidates::{checking_successor, planned_successor};
 use quorate_core::fitness::why_unfit;
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::limits::SWITCHOVER_LAG;
 use quorate_core::progress::Stall;
 use quorate_core::replay::{Backlog, Exemption, ReplayReport, SWITCHOVER_BACKLOG};
-use quorate_core::{Lsn, NodeId, Term, TimelineId};
+use quorate_core::{Lsn, NodeId, Term};
 use quorate_link::clock;
 use quorate_postgres::Work;
 use quorate_postgres::limits::WORK_LOOK;
@@ -21,7 +22,6 @@ use crate::follow::give;
 use crate::limits::{CATCH_UP_WAIT, CHECKPOINT_WAIT, DRAIN_WAIT, QUIET_WAIT};
 use crate::node::Node;
 use crate::pacing::Pacing;
-use crate::writer_term::marker_held;
 
 pub(crate) struct Preparation {
     node: Arc<Node>,
@@ -61,6 +61,7 @@ impl Preparation {
         if !standbys.keys().any(|name| target.is_none_or(|target| target == *name)) {
             return Err(not_streaming(target));
         }
+        self.await_check(target).await?;
         self.progress.send_replace(Some("warming the next writer's cache".to_owned()));
         crate::warm::before_switchover(node, target).await;
         self.checkpoint().await?;
@@ -83,7 +84,7 @@ impl Preparation {
     }
 
     /// Prepares a handover to the cluster that follows. Returns the end of all acknowledged commits.
-    pub(crate) async fn for_follower(&self, timeline: TimelineId) -> Result<Lsn, String> {
+    pub(crate) async fn for_follower(&self) -> Result<Lsn, String> {
         let node = &*self.node;
         let state = node.parts.consensus.state();
         let follower = state.lead.partner().ok_or("no cluster follows this one")?;
@@ -96,12 +97,34 @@ impl Preparation {
         self.close_gate().await?;
         tracing::info!("holding clients until the follower has all WAL");
         let last_commit = async {
-            if !marker_held(node, self.term, timeline).await {
-                return Err("its last commit has too few copies".to_owned());
-            }
+            crate::marker::write(node)
+                .await
+                .map_err(|why| format!("its last commit failed: {why}"))?;
             self.withhold_commits()
         };
         give::last_wal(node, follower, last_commit).await
+    }
+
+    /// Lets a successor that has just started finish the check of its host, while clients still work.
+    /// Each database's check has a time limit.
+    async fn await_check(&self, target: Option<NodeId>) -> Result<(), String> {
+        let (node, began) = (&self.node, clock::now());
+        if node.parts.consensus.state().baseline.allowed == Some(self.term.next()) {
+            return Ok(());
+        }
+        let mut awaited = None;
+        while let Some(name) = node.with_view(checking_successor) {
+            let took = clock::now().since(began).as_secs();
+            let text =
+                format!("{name} has been checking its collations and libraries for {took} s");
+            self.progress.send_replace(Some(text));
+            awaited = Some(name);
+            sleep(crate::drain::LOOK).await;
+        }
+        let obstacle = node.with_view(|view| {
+            why_unfit(view, target.or_else(|| planned_successor(view)).or(awaited)?)
+        });
+        obstacle.map_or(Ok(()), Err)
     }
 
     /// Shortens this node's recovery, while clients still work.

@@ -212,6 +212,7 @@ impl Follow {
                 if !incomplete {
                     self.database.admit(self.term, own.lsn);
                 }
+                self.database.discard_unlogged().await;
                 Ok(())
             }
             Answer::Diverged { fork, .. } => {

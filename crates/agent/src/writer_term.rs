@@ -4,13 +4,14 @@
 use std::sync::Arc;
 
 use quorate_core::authority::lease;
+use quorate_core::candidates::has_successor;
 use quorate_core::limits::WRONG_TAIL_WAIT;
 use quorate_core::node::OwnReign;
 use quorate_core::status::SurrenderReason;
 use quorate_core::{Lsn, Moment, NodeId, Rule, Term, TimelineId};
 use quorate_link::clock;
-use quorate_postgres::{Marker, Promoted, ROLE};
-use quorate_replication::{Commits, Level, VirtualStandby};
+use quorate_postgres::{Promoted, ROLE};
+use quorate_replication::{Commits, VirtualStandby};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
@@ -21,7 +22,7 @@ use crate::pacing::Pacing;
 use crate::perform::Message;
 use crate::switchover::Preparation;
 use crate::wal_feed::Lineage;
-use crate::wal_thread;
+use crate::{marker, wal_thread};
 
 /// The writer's state that WAL tunnels and sessions need during its term.
 #[derive(Debug, Clone)]
@@ -46,6 +47,8 @@ pub struct Reign {
     standby: JoinHandle<()>,
     early_reader: JoinHandle<()>,
     log_levels: JoinHandle<()>,
+    lineage: Lineage,
+    own_row: JoinHandle<()>,
     marker: Option<JoinHandle<()>>,
     pub(crate) pacing: Arc<Pacing>,
     controller: JoinHandle<()>,
@@ -79,6 +82,7 @@ impl Drop for Reign {
         self.standby.abort();
         self.early_reader.abort();
         self.log_levels.abort();
+        self.own_row.abort();
         if let Some(task) = self.marker.take() {
             task.abort();
         }
@@ -108,7 +112,9 @@ impl Reign {
         let standby = run_standby(standby, commits.clone(), Arc::clone(database));
         let (closed, watch) = watch::channel(false);
         let lineage = Lineage { term, timeline: promoted.tli, forks };
-        node.reigning.send_replace(Some(Reigning { term, lineage, closed: watch, commits }));
+        let reigning = Reigning { term, lineage: lineage.clone(), closed: watch, commits };
+        node.reigning.send_replace(Some(reigning));
+        let own_row = marker::keep_recorded(Arc::clone(node), lineage.clone());
         parts.health.ask(Some(term));
         parts.heartbeats.kick();
         let (pacing, controller) = Pacing::start(node, term);
@@ -122,6 +128,8 @@ impl Reign {
             standby: quorate_tasks::spawn("aggregator", standby),
             early_reader: quorate_tasks::spawn("early-wal", wal_thread::run(early_reader)),
             log_levels: quorate_tasks::spawn("log-levels", log_levels),
+            lineage,
+            own_row: quorate_tasks::spawn("own-row", own_row),
             marker: None,
             pacing,
             controller,
@@ -149,6 +157,7 @@ impl Reign {
         self.own.lease_lost =
             clock::now() > self.leased_until + quorate_core::limits::LEASELESS_STOP;
         self.own.stuck = reason_to_resign(node);
+        self.own.stays_writer = node.draining.status().restarts && !node.with_view(has_successor);
         if !self.own.open {
             let since = clock::now().since(self.began);
             self.own.admission = node.with_view(|view| quorate_core::admission::admit(view, since));
@@ -165,9 +174,17 @@ impl Reign {
         if self.marker.as_ref().is_some_and(|m| !m.is_finished()) {
             return;
         }
-        let (node, term, timeline) = (Arc::clone(node), self.own.term, self.promoted.tli);
+        let (node, term) = (Arc::clone(node), self.own.term);
+        let unopened = (!self.own.open).then(|| self.lineage.clone());
         self.marker = Some(quorate_tasks::spawn("term-marker", async move {
-            while !marker_held(&node, term, timeline).await {
+            let attempt = async || {
+                if let Some(lineage) = &unopened {
+                    marker::check_and_record(&node, lineage).await?;
+                }
+                marker::write(&node).await
+            };
+            while let Err(why) = attempt().await {
+                let _ = messages.send(Message::MarkerFailed { term, why }).await;
                 tokio::time::sleep(MARKER_RETRY).await;
             }
             let _ = messages.send(Message::Marked { term, rule }).await;
@@ -186,12 +203,11 @@ impl Reign {
         }
         let (node, term) = (Arc::clone(node), self.own.term);
         let plan = node.parts.consensus.state().authority.switchover.clone();
-        let timeline = self.promoted.tli;
         let preparation = Preparation::new(node, term);
         let (ours, pacing) = (Arc::clone(&preparation), Arc::clone(&self.pacing));
         let task = quorate_tasks::spawn("switchover-drain", async move {
             let result = match plan.is_some_and(|plan| plan.to_follower) {
-                true => ours.for_follower(timeline).await.map(Some),
+                true => ours.for_follower().await.map(Some),
                 false => ours.for_standby(target, &pacing).await.map(|()| None),
             };
             let _ = messages.send(Message::Drained { term, result }).await;
@@ -273,28 +289,4 @@ fn healthy_standby(node: &Node) -> bool {
         })
     };
     standbys.keys().any(healthy)
-}
-
-/// Writes the marker in a synchronous transaction, and returns whether a commit set holds it (R10).
-/// PostgreSQL's confirmation is not enough: the aggregator's count of copies must agree.
-pub(crate) async fn marker_held(node: &Node, term: Term, timeline: TimelineId) -> bool {
-    let Some(database) = &node.parts.database else { return false };
-    #[cfg(feature = "sabotage")]
-    if crate::sabotage::is("marker") {
-        return true;
-    }
-    match database.admin.write_marker(term, timeline, node.parts.me).await {
-        Ok(Marker::Held) => {}
-        Ok(Marker::LocalOnly) => return false,
-        Ok(Marker::Outdated) => {
-            tracing::error!(%term, "the table quorate.term records a later term than this node's");
-            return false;
-        }
-        Err(e) => {
-            tracing::debug!(error = %e, "cannot write the term's first commit to quorate.term");
-            return false;
-        }
-    }
-    let Ok(end) = database.admin.current_flush_lsn().await else { return false };
-    node.parts.aggregator.wait_for(end, Level::Flush).await
 }

@@ -17,6 +17,7 @@ pub mod ancestry;
 pub mod commit_rule;
 mod inheritance;
 pub mod lease;
+mod old_store;
 mod replacement;
 
 pub use inheritance::Inheritance;

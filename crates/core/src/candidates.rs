@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::coordinator::{ClusterView, choose};
-use crate::fitness::why_unfit;
+use crate::fitness::{is_checked, why_unfit};
 use crate::limits::REPLAY_SOON;
 use crate::role::Role;
 use crate::slowness::Obstacle;
@@ -124,6 +124,16 @@ pub fn planned_successor(view: &ClusterView<'_>) -> Option<NodeId> {
             candidates(view).into_iter().filter(Candidate::suits_switchover).map(|it| it.node);
         choose(view, &view.state.document(), &eligible.collect())
     })
+}
+
+/// That node, while it runs and does not know yet whether its host suits the data.
+pub fn checking_successor(view: &ClusterView<'_>) -> Option<NodeId> {
+    planned_successor(view).filter(|node| prospects(view, *node).0 && !is_checked(view, *node))
+}
+
+/// Whether another node could be promoted now.
+pub fn has_successor(view: &ClusterView<'_>) -> bool {
+    candidates(view).iter().any(|candidate| candidate.eligible)
 }
 
 /// A node that hears few voters itself may still hear one that has a coordinator.

@@ -11,6 +11,7 @@
 //!
 //! A database that a node could not check may use any collation. Only the versions of the host's
 //! libraries can show then that the node sorts like the writer.
+//! A host that equals the writer's in all of that is fit without any check.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -33,6 +34,12 @@ pub struct Fitness {
     pub unchecked: Vec<Unchecked>,
     /// The versions of glibc and ICU. Hosts with the same text sort alike in every collation.
     pub collation_libraries: Option<String>,
+    /// A digest of those versions, and of the names of the host's locales and libraries.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host_digest: Option<String>,
+    /// The collations in use, with the host's versions. `None`: too many, or an older release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host_collations: Option<Vec<Collation>>,
 }
 
 /// A check that failed for a reason that says nothing about the host, such as a locked catalog.
@@ -71,7 +78,7 @@ pub struct Collation {
     pub provider: String,
     /// Such as `en_US.UTF-8`.
     pub locale: String,
-    /// The version that the catalog records.
+    /// The version that the catalog records, unless it describes a host.
     pub version: Option<String>,
 }
 
@@ -122,6 +129,15 @@ impl Fitness {
             Defect::Collation { .. } | Defect::Locale { .. } | Defect::Archive { .. } => None,
         };
         self.defects.iter().filter_map(name).collect()
+    }
+
+    /// Whether a collation is in use with another version than this. A defect also ends without any
+    /// difference, by `REFRESH VERSION` or `DROP`.
+    fn may_differ_in(&self, provider: &str, locale: &str, version: Option<&str>) -> bool {
+        let differs = |own: &Collation| {
+            own.provider == provider && own.locale == locale && own.version.as_deref() != version
+        };
+        self.host_collations.as_ref().is_none_or(|all| all.iter().any(differs))
     }
 
     /// Whether each database has been checked since PostgreSQL started.
@@ -214,7 +230,9 @@ pub fn differences(view: &ClusterView<'_>, node: NodeId) -> Vec<Difference> {
         return Vec::new();
     };
     let mut all = known_differences(view, node, fitness);
-    if let Some(unchecked) = fitness.unchecked.iter().find(|it| !it.has_earlier_result) {
+    if let Some(unchecked) = fitness.unchecked.iter().find(|it| !it.has_earlier_result)
+        && !has_host_of_writer(view, fitness)
+    {
         let (harm, doubt) = match has_libraries_of_writer(view, fitness) {
             true => (Harm::Errors, ""),
             false => (Harm::Unknown, ". Its glibc or ICU may differ from the last writer's"),
@@ -227,6 +245,20 @@ pub fn differences(view: &ClusterView<'_>, node: NodeId) -> Vec<Difference> {
 
 fn report<'a>(view: &'a ClusterView<'_>, node: NodeId) -> Option<&'a Fitness> {
     view.status(node).map(|status| &status.vitals.fitness)
+}
+
+/// Whether a host equals that of every data node, or that of one which has proved fit.
+fn has_host_of_writer(view: &ClusterView<'_>, own: &Fitness) -> bool {
+    let equal = |node: NodeId| report(view, node).filter(|it| it.host_digest == own.host_digest);
+    let is_proof = |node: NodeId| {
+        equal(node).filter(|it| it.is_complete()).is_some_and(|fitness| {
+            known_differences(view, node, fitness).iter().all(|it| it.harm < Harm::Errors)
+        })
+    };
+    let nodes = || view.state.data_nodes();
+    // A follower's writer is on none of its hosts.
+    let are_all_equal = || view.state.lead.leads() && nodes().all(|node| equal(node).is_some());
+    own.host_digest.is_some() && (are_all_equal() || nodes().any(is_proof))
 }
 
 /// Whether a host has the collation libraries of every node that may have been the writer, or those
@@ -255,7 +287,9 @@ fn known_differences(view: &ClusterView<'_>, node: NodeId, fitness: &Fitness) ->
     for defect in
         baseline.iter().filter(|it| fitness.is_complete() && !fitness.defects.contains(it))
     {
-        if let Defect::Collation { needed: Collation { provider, locale, .. }, actual } = defect {
+        if let Defect::Collation { needed: Collation { provider, locale, .. }, actual } = defect
+            && fitness.may_differ_in(provider, locale, actual.as_deref())
+        {
             let sentence = format!(
                 "{node} has another version of the {provider} collation {locale} than the writer, \
                  which has {}",
@@ -288,7 +322,8 @@ pub fn answers_alike(view: &ClusterView<'_>, node: NodeId) -> bool {
     is_checked(view, node) && harm(view, node) < Harm::Errors
 }
 
-/// Whether a node has tried each database. Those that failed are among its differences.
+/// Whether a node has tried each database, or need not. Those that failed are among its differences.
 pub(crate) fn is_checked(view: &ClusterView<'_>, node: NodeId) -> bool {
-    report(view, node).is_some_and(|fitness| !fitness.is_checking)
+    report(view, node)
+        .is_some_and(|fitness| !fitness.is_checking || has_host_of_writer(view, fitness))
 }

@@ -11,6 +11,8 @@ pub struct Activity {
     pub is_active: bool,
     /// The processor time of all of them since the server's start, also of those that have ended.
     pub used: Duration,
+    /// Whether a login waits for a lock.
+    pub has_blocked_login: bool,
 }
 
 /// Looks at a server. Blocks for a moment, as it reads a file for each process of the host.
@@ -21,7 +23,19 @@ pub fn activity(postmaster: i32) -> Activity {
     Activity {
         is_active: processes.iter().any(|process| matches!(process.state, 'R' | 'D')),
         used: Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second()),
+        has_blocked_login: processes.iter().any(is_blocked_login),
     }
+}
+
+/// No timeout of a client applies so early, and no view shows the process. But PostgreSQL appends
+/// "waiting" to its title.
+fn is_blocked_login(process: &procfs::Process) -> bool {
+    let title = || std::fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
+    let is_waiting = |title: &str| {
+        let step = title.trim_end_matches(['\0', ' ']).strip_suffix(" waiting");
+        step.is_some_and(|step| step.ends_with(" startup") || step.ends_with(" authentication"))
+    };
+    process.state == 'S' && is_waiting(&String::from_utf8_lossy(&title()))
 }
 
 #[cfg(test)]

@@ -32,6 +32,8 @@ pub struct ControlData {
     pub wal_log_hints: bool,
     /// Bytes of one WAL segment.
     pub segment_bytes: u64,
+    /// The counter with which unlogged GiST indexes order their changes.
+    pub unlogged_counter: Lsn,
     /// The first transaction whose commit time is known, if `track_commit_timestamp` is on.
     pub oldest_commit_time: Option<u32>,
     /// The writer's values of parameters for which a standby needs at least the same value.
@@ -167,6 +169,7 @@ fn parse(text: &str) -> Result<ControlData, Error> {
         checksum_version: field(text, "Data page checksum version")?,
         wal_log_hints: field::<String>(text, "wal_log_hints setting")? == "on",
         segment_bytes: field(text, "Bytes per WAL segment")?,
+        unlogged_counter: field(text, "Fake LSN counter for unlogged rels").unwrap_or_default(),
         oldest_commit_time: field(text, "Latest checkpoint's oldestCommitTsXid")
             .ok()
             .filter(|id| *id != 0),

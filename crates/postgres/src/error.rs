@@ -4,6 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use tokio_postgres::error::{DbError, SqlState};
+
 use crate::files::plain;
 use crate::limits::{SOCKET_PATH_MAX, VERSION_MAX, VERSION_MIN};
 
@@ -278,11 +280,29 @@ impl Error {
     /// Whether the server rejected a login because all its connections are in use. Such a server is
     /// alive.
     pub fn is_server_full(&self) -> bool {
-        let code = match self {
-            Self::Connect(source) | Self::Sql { source, .. } => source.code(),
+        self.has_code(&SqlState::TOO_MANY_CONNECTIONS)
+    }
+
+    /// Whether a statement gave up waiting for a lock.
+    pub fn is_locked(&self) -> bool {
+        self.has_code(&SqlState::LOCK_NOT_AVAILABLE)
+    }
+
+    /// Whether a statement reached any of its time limits.
+    pub fn is_timed_out(&self) -> bool {
+        self.is_locked() || self.has_code(&SqlState::QUERY_CANCELED)
+    }
+
+    pub(crate) fn has_code(&self, code: &SqlState) -> bool {
+        self.server_error().is_some_and(|error| error.code() == code)
+    }
+
+    /// PostgreSQL's own report.
+    pub fn server_error(&self) -> Option<&DbError> {
+        match self {
+            Self::Connect(source) | Self::Sql { source, .. } => source.as_db_error(),
             _ => None,
-        };
-        code == Some(&tokio_postgres::error::SqlState::TOO_MANY_CONNECTIONS)
+        }
     }
 
     /// Advice for the operator.

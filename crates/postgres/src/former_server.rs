@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::bootstrap::{ENTRY, RIGHTS};
+use crate::bootstrap::{ENTRY, RIGHTS, WITHOUT_TRIGGERS};
 use crate::directory_lock::started_by_others;
 use crate::limits::{FORMER_ANSWER_MAX, FORMER_STOP_MAX, FORMER_STOP_POLL, FORMER_STOP_TELL};
 use crate::procfs::{self, DirId};
@@ -72,6 +72,7 @@ impl FormerServer {
         command.env("PGDATABASE", database).env("PGCLIENTENCODING", "UTF8");
         let settings = "-c search_path=pg_catalog -c client_min_messages=error -c statement_timeout=0 \
                         -c default_transaction_read_only=off";
+        let settings = format!("{settings} {}", crate::sql::without_event_triggers(options));
         command.env("PGOPTIONS", settings).env("PGAPPNAME", "quorate take-over");
         command.args(["-XAtqw1", "--set=ON_ERROR_STOP=1", "--file=-"]).current_dir("/");
         let mut last = String::new();
@@ -88,7 +89,10 @@ impl FormerServer {
     /// As [`Self::ask`].
     pub async fn create_role(&self, options: &ServerOptions) -> Result<(), Error> {
         // The data may have belonged to a cluster before, whose terms mean nothing to the new one.
-        let sql = [&ENTRY[..], &RIGHTS, &["DELETE FROM quorate.term;"]].concat().join(";\n");
+        let forget = crate::sql::own_row::forget();
+        let sql =
+            [&[WITHOUT_TRIGGERS][..], &ENTRY, &RIGHTS, &[forget.as_str()]].concat().join(";\n")
+                + ";";
         self.ask(options, "postgres", &sql).await.map(drop)
     }
 

@@ -16,6 +16,7 @@ pub mod page_cache;
 pub mod rehearsal;
 pub mod replacement;
 pub mod spare;
+pub mod unlogged_files;
 pub mod version_check;
 
 mod after_upgrade;
@@ -119,8 +120,8 @@ pub use segment_reader::{open_segment, read_seam};
 pub use settings_trial::Trial;
 pub use skipped_timelines::archive_skipped;
 pub use sql::{
-    Admin, Analyzed, Backend, Cancelled, DRILL, Dump, Ended as SlotEnded, HostCheck, KeptLog,
-    Login, Marker, Probe, Promoted, Setting, Slot, Slots, StandbyPosition, Subscription,
+    Admin, Analyzed, Backend, Cancelled, DRILL, Dump, Ended as SlotEnded, HostCheck, HostSoftware,
+    KeptLog, Login, Marker, Probe, Promoted, Setting, Slot, Slots, StandbyPosition, Subscription,
     UnloggedSearch, WalReceiver,
 };
 pub use staged_wal::StagedWal;

@@ -46,6 +46,10 @@ pub const TOOL_LINES_QUEUED: usize = 64;
 /// Timeout of status queries: a later answer is useless for a decision.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How long the probe and the term's first steps wait for a lock. The error shows that the server is
+/// alive, so it must come long before a silence counts.
+pub const LOCK_WAIT: Duration = Duration::from_millis(200);
+
 /// Roles that are looked up at the same time for logins. Other logins wait.
 pub const LOGIN_QUESTIONS_MAX: usize = 4;
 

@@ -569,6 +569,7 @@ fn spawn(options: &ServerOptions, how: Start, log: &OwnedFd) -> Result<Child, Er
             fixed.push(("primary_conninfo", upstream.unwrap_or_default()));
         }
     }
+    fixed.extend(crate::unlogged_files::setting(options));
     for (name, value) in fixed {
         command.arg("-c").arg(format!("{name}={value}"));
     }

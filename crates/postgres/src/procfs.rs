@@ -73,6 +73,12 @@ pub(crate) fn process(pid: i32) -> Option<Process> {
     Some(Process { pid, parent, state, name: name.to_owned(), ticks })
 }
 
+/// The process that a data directory's lock file names, if this process has started it.
+pub(crate) fn postmaster_of(data_dir: &Path) -> Option<i32> {
+    let text = fs::read_to_string(data_dir.join("postmaster.pid")).ok()?;
+    text.lines().next()?.parse().ok().filter(|pid| children().contains(pid))
+}
+
 /// All processes that this user can see.
 pub(crate) fn processes() -> Vec<Process> {
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };

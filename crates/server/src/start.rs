@@ -156,7 +156,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     if ended.is_ok() {
         Box::pin(drain.before_stop(signals.next())).await;
     }
-    stop(&node, work).await;
+    stop(&node, work, ended.is_ok()).await;
     drop(listening);
     tokio::task::spawn_blocking(move || drop(gateway)).await?;
     let _ = std::fs::remove_file(config.control());
@@ -363,16 +363,20 @@ impl StopSignals {
     }
 }
 
-async fn stop(node: &Arc<Node>, work: tokio::task::JoinHandle<std::io::Result<()>>) {
+async fn stop(
+    node: &Arc<Node>,
+    work: tokio::task::JoinHandle<std::io::Result<()>>,
+    is_planned: bool,
+) {
     work.abort();
     supervision::fence(node);
     if let Some(database) = &node.parts.database {
-        let mode = match node.reigning.borrow().is_some() {
-            // A fast stop would end the waits of commits that no other copy has. These commits
-            // would then be visible only on this server.
-            true => Mode::Immediate,
-            false => Mode::Fast,
-        };
+        // This ends the writer's walsenders, for which a clean shutdown would wait.
+        let was_writer = node.reigning.send_replace(None).is_some();
+        // A clean shutdown keeps unlogged tables. Beside a successor, its checkpoint would diverge.
+        let stays_writer =
+            || is_planned && !node.with_view(quorate_core::candidates::has_successor);
+        let mode = if !was_writer || stays_writer() { Mode::Fast } else { Mode::Immediate };
         database.server.stop(mode).await;
     }
     node.parts.heartbeats.stop();

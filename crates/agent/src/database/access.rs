@@ -7,16 +7,24 @@ use quorate_core::node::Server;
 use quorate_link::clock;
 
 use super::Database;
-use crate::limits::ACCESS_EVERY;
+use crate::limits::{ACCESS_EVERY, WARM_WAIT};
 
 impl Database {
-    /// Lets the probes' session follow the settings that a writer gives its role, until dropped.
-    pub(super) async fn stay_unlogged(&self) {
+    /// Opens Quorate's connections before clients can take all, or lock a catalog that logins read.
+    pub(super) async fn open_connections(&self) {
+        if let Ok(Err(error)) = tokio::time::timeout(WARM_WAIT, self.admin.warm()).await {
+            tracing::debug!(%error, "cannot open connections to PostgreSQL in advance");
+        }
+    }
+
+    /// Keeps them open, with the settings that a writer gives their role, until dropped.
+    pub(super) async fn keep_connections(&self) {
         loop {
             tokio::time::sleep(ACCESS_EVERY).await;
             if matches!(self.fact(), Server::Standby | Server::Writer(_)) {
                 // `quorate status` reports statements that keep failing.
                 let _ = Box::pin(self.admin.renew_logged_session()).await;
+                self.open_connections().await;
             }
         }
     }
@@ -38,11 +46,14 @@ impl Database {
             match tokio::time::timeout(ACCESS_EVERY, this.admin.keep_access()).await {
                 Ok(Ok(Some(changed))) => tracing::warn!("{changed}"),
                 Ok(Ok(None)) => {}
+                // Users may lock the catalogs. `quorate status` reports statements that keep failing.
+                Ok(Err(error)) if error.is_timed_out() => {}
                 Ok(Err(error)) => {
                     tracing::warn!(%error, "cannot check the privileges of role quorate, trying again");
                 }
                 Err(_) => tracing::debug!("checking the privileges of role quorate takes too long"),
             }
+            this.open_connections().await;
         });
     }
 }

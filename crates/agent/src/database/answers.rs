@@ -2,18 +2,21 @@
 //!
 //! A probe is never given up for being slow. Its successor would need a new server process, which
 //! an overloaded host starts even more slowly.
+//!
+//! A probe that waits for a lock or a free connection shows no hang, and counts as answered.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_core::Moment;
 use quorate_core::limits::{OBSERVER_GAP, SERVER_PROMPT};
+use quorate_core::node::Server;
 use quorate_core::silent_server::Silence;
 use quorate_link::clock;
-use quorate_postgres::{Activity, Probe, Status};
+use quorate_postgres::{Activity, Mode, Probe, Status};
 
-use super::{Database, Facts};
-use crate::limits::{PROBE_EVERY, PROBE_WAIT, SILENCE_LOOK, SLOW_ANSWER_KEPT};
+use super::{Database, Facts, Part};
+use crate::limits::{LOCKED_STANDBY_WAIT, PROBE_EVERY, PROBE_WAIT, SILENCE_LOOK, SLOW_ANSWER_KEPT};
 
 /// How promptly the running server answers.
 #[derive(Debug, Default)]
@@ -28,6 +31,8 @@ struct Observed {
     slowest: Option<(Duration, Moment)>,
     /// When a probe last failed at once. A server that does so is broken, not slow.
     rejected: Option<Moment>,
+    /// Since when locks have kept the probe from answering.
+    locked_since: Option<Moment>,
 }
 
 impl Answers {
@@ -92,7 +97,7 @@ impl Database {
                     self.keep_probing(),
                     self.watch_silence(pid),
                     self.watch_recovery(),
-                    self.stay_unlogged()
+                    self.keep_connections()
                 )
             };
             tokio::select! {
@@ -134,7 +139,11 @@ impl Database {
                 }
                 activity = look => {
                     let step = clock::now().since(began).min(OBSERVER_GAP);
-                    self.answers.note_look(step, activity.unwrap_or_default());
+                    let activity = activity.unwrap_or_default();
+                    self.answers.note_look(step, activity);
+                    if activity.has_blocked_login && self.admin.is_probe_logging_in() {
+                        self.note_lock().await;
+                    }
                     SILENCE_LOOK
                 }
             };
@@ -146,13 +155,31 @@ impl Database {
         let _ = tokio::time::timeout(PROBE_WAIT, self.probe()).await;
     }
 
+    /// A standby holds its writer's exclusive locks until further WAL or a promotion releases them,
+    /// and both need the probe. After a restart, Quorate reads the end of such a server's WAL from
+    /// its files instead ([`quorate_core::node::Data::Mute`]).
+    async fn note_lock(&self) {
+        self.facts.send_modify(|_| {});
+        let since = *self.answers.lock().locked_since.get_or_insert_with(clock::now);
+        if self.fact() == Server::Standby
+            && self.part() == Part::Standby
+            && *self.feed.live().borrow() == 0
+            && clock::now().since(since) >= LOCKED_STANDBY_WAIT
+        {
+            tracing::warn!("restarting PostgreSQL, because its WAL ends while a catalog is locked");
+            self.server.stop(Mode::Fast).await;
+        }
+    }
+
     async fn probe(&self) {
         let asked = clock::now();
         match self.admin.probe().await {
             Ok(probe) => {
+                self.answers.lock().locked_since = None;
                 self.check_resources(&probe).await;
                 self.facts.send_modify(|facts| facts.take(probe, asked));
             }
+            Err(e) if e.is_locked() => self.note_lock().await,
             // A server whose connections are all taken is busy, not hung.
             Err(e) if e.is_server_full() => self.facts.send_modify(|_| {}),
             Err(_) if clock::now().since(asked) < SERVER_PROMPT => {

@@ -64,6 +64,7 @@ mod tests {
     #[test]
     fn data_of_another_cluster_is_detected_before_a_start() {
         let control = |timeline| ControlData {
+            unlogged_counter: Lsn(0),
             oldest_commit_time: None,
             system_id: 7,
             state: "shut down".to_owned(),

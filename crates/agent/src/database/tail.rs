@@ -71,7 +71,6 @@ impl Database {
         let Some(tail) = self.tail_after(&self.frozen_end(term).await?).await? else {
             return Ok(());
         };
-        self.admin.pause_replay(false).await?;
         // The server may have the beginning of a record that is torn in the tail.
         let from = self.whole_end().await?;
         let (end, deadline) = (tail.end(), clock::now() + PROMOTE_WAIT);
@@ -85,6 +84,9 @@ impl Database {
             }
             if clock::now() > deadline {
                 return Err(Error::Timeout { what: "replaying the tail", after: PROMOTE_WAIT });
+            }
+            if probe.is_paused() {
+                self.admin.pause_replay(false).await?;
             }
             // While it waits for its walreceiver, PostgreSQL does not look at its files.
             if probe.is_exhausted() {

@@ -15,6 +15,8 @@ pub struct OwnReign {
     pub rule: u64,
     /// Generation of the rule whose marker a commit set holds.
     pub marked: Option<u64>,
+    /// Why the last attempt to write that marker has failed.
+    pub marker_error: Option<String>,
     /// Whether this node serves clients.
     pub open: bool,
     /// Whether this node has been without a lease for too long.
@@ -23,6 +25,8 @@ pub struct OwnReign {
     pub stuck: Option<SurrenderReason>,
     /// Whether clients are held back, and the switchover's target has all WAL.
     pub drained: bool,
+    /// Whether a restart will end with this node as the writer, because no other can take over.
+    pub stays_writer: bool,
     /// Whether its host lets it begin to serve.
     pub admission: Admission,
 }
@@ -34,10 +38,12 @@ impl OwnReign {
             term,
             rule: rule.generation,
             marked: None,
+            marker_error: None,
             open: false,
             lease_lost: false,
             stuck: None,
             drained: false,
+            stays_writer: false,
             admission: Admission::Serve,
         }
     }
@@ -131,12 +137,11 @@ fn writing(view: &NodeView<'_>) -> Decision {
     }
     if own.marked != Some(rule.generation) {
         actions.push(Action::Mark { term, rule: rule.generation });
-        return act(
-            actions,
-            doing(own),
-            "R10",
-            "waiting until a commit quorum holds the term's first commit",
-        );
+        let text = match &own.marker_error {
+            Some(why) => format!("cannot write the term's first commit: {why}"),
+            None => "waiting until a commit quorum holds the term's first commit".to_owned(),
+        };
+        return act(actions, doing(own), "R10", text);
     }
     if authority.rules.len() > 1 {
         actions.push(Action::CloseRule { term, generation: rule.generation });
@@ -193,6 +198,8 @@ fn hand_over(view: &NodeView<'_>, own: &OwnReign, mut actions: Vec<Action>) -> D
         }
         None if view.restart => {
             actions.extend(give_up(term, SurrenderReason::Restart).actions);
+            // A clean shutdown keeps unlogged tables. Beside a successor, its checkpoint would diverge.
+            actions.extend(own.stays_writer.then_some(Action::ShutServer));
             let text = format!("resigning in term {term} to restart PostgreSQL");
             act(actions, Doing::Fenced, "op-restart", text)
         }

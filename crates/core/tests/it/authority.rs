@@ -311,3 +311,22 @@ fn rules_change_only_while_a_writer_serves() {
     s.authority.phase = Phase::Granted;
     done(&mut s, change);
 }
+
+#[test]
+fn only_a_writer_of_this_data_that_the_store_has_missed_shows_an_old_store() {
+    let mut authority = state(6, Phase::Serving, Some("a")).authority;
+    let present = authority.reigns[0].clone();
+    authority.reigns.clear();
+    for (term, timeline) in [(3, 4), (5, 5), (6, 9)] {
+        let mut reign = present.clone();
+        (reign.term, reign.timeline) = (Term(term), TimelineId(timeline));
+        authority.reigns.push(reign);
+    }
+    let ancestors = [1, 4, 5, 8].map(|timeline| (TimelineId(timeline), Lsn(0)));
+    let is_old = |term, tli| authority.is_older_than((Term(term), TimelineId(tli)), &ancestors);
+    assert!(is_old(7, 8));
+    assert!(!is_old(5, 8), "as after the lead of another cluster");
+    for timeline in [1, 4, 5, 7, 9, 12] {
+        assert!(!is_old(7, timeline), "a dump's row with timeline {timeline}");
+    }
+}

@@ -107,6 +107,8 @@ fn a_grantee_serves_only_after_marker_record_and_lease() {
         lease_lost: false,
         stuck: None,
         drained: false,
+        marker_error: None,
+        stays_writer: false,
         admission: quorate_core::admission::Admission::Serve,
     };
     let opens = |state: &State, own: &OwnReign, clear: bool| {
@@ -149,6 +151,8 @@ fn own(rule: u64) -> OwnReign {
         lease_lost: false,
         stuck: None,
         drained: false,
+        marker_error: None,
+        stays_writer: false,
         admission: quorate_core::admission::Admission::Serve,
     }
 }
@@ -372,6 +376,10 @@ fn a_switchover_drains_first_and_a_restart_gives_the_term_up() {
         ..view(&state)
     };
     assert!(gives_up(&decide(&restart), SurrenderReason::Restart));
+    assert!(!decide(&restart).actions.contains(&Action::ShutServer));
+    let alone = OwnReign { stays_writer: true, ..own.clone() };
+    let actions = decide(&NodeView { reign: Some(&alone), ..restart }).actions;
+    assert!(matches!(actions[..], [Action::Fence, Action::Surrender { .. }, Action::ShutServer]));
 }
 
 #[test]

@@ -233,7 +233,7 @@ fn a_locked_catalog_is_reported_and_stops_only_hosts_that_differ() -> Result<()>
     let standby = cluster.others(&writer).remove(0);
     scenario.step(finding(&cluster, "database-unchecked", &writer)?);
     finding(&cluster, "database-unchecked", &standby)?;
-    cluster.refuses("n2", &["switchover", "--to", &standby], &["cannot check"])?;
+    cluster.command_until_done("n2", &["switchover", "--to", &standby])?;
 
     equip(&cluster, cluster.node("n3")?.dir(), Host::NewerGlibc)?;
     restart_all(&mut cluster)?;
@@ -295,4 +295,37 @@ fn settings_and_restores_have_the_libraries_that_they_name() -> Result<()> {
     cluster.command("n1", &["config", "set", name, &library.to_string_lossy()])?;
     fs::remove_file(library)?;
     cluster.refuses("n1", &["restart"], &["would not come back", "removed.so"])
+}
+
+#[test]
+#[ignore = "long"]
+fn a_refreshed_collation_does_not_block_the_failover() -> Result<()> {
+    let _scenario =
+        Scenario::new("all hosts have a new ICU, and the writer dies after the REFRESH");
+    let mut cluster = Cluster::of(3).start()?;
+    write(
+        &cluster,
+        "CREATE COLLATION dated (provider = icu, locale = 'de', version = '1');
+         CREATE TABLE words (word text COLLATE dated PRIMARY KEY)",
+    )?;
+    finding(&cluster, "collation-changed", "n1")?;
+    write(&cluster, "ALTER COLLATION dated REFRESH VERSION")?;
+    cluster.host_gone("n1")?;
+    cluster.wait_other_writer("n1").map(drop)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_library_that_no_host_may_read_is_no_difference() -> Result<()> {
+    let _scenario = Scenario::new("a role preloads a library from a closed directory");
+    let cluster = Cluster::of(2).start()?;
+    let closed = cluster.dir().join("closed");
+    fs::create_dir(&closed)?;
+    fs::set_permissions(&closed, PermissionsExt::from_mode(0o000))?;
+    let preload = format!("session_preload_libraries = '{}/audit'", closed.display());
+    write(&cluster, &format!("CREATE ROLE audited; ALTER ROLE audited SET {preload}"))?;
+    cluster.command("n1", &["restart", "n2"])?;
+    finding(&cluster, "missing-libraries", "n1")?;
+    cluster.command_until_done("n1", &["switchover"])?;
+    Ok(fs::remove_dir(closed)?)
 }

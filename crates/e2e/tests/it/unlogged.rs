@@ -1,4 +1,4 @@
-//! Planned work and the review name the unlogged tables.
+//! A clean restart keeps unlogged tables. Other planned work and the review name them.
 
 use anyhow::{Result, ensure};
 use quorate_e2e::{Cluster, Scenario, limits};
@@ -43,4 +43,81 @@ fn unlogged_tables_are_named_and_no_lock_hinders_that() -> Result<()> {
         ensure!(said.matches(NAMED).count() == warnings, "{command:?}: {said}");
     }
     cluster.check_logs()
+}
+
+/// With TOAST, a sequence, a GiST index, and a table in a tablespace.
+const CACHE: [&str; 4] = [
+    "SET allow_in_place_tablespaces = on",
+    "CREATE TABLESPACE apart LOCATION ''",
+    "CREATE UNLOGGED TABLE cache (id serial PRIMARY KEY, body text, place point) TABLESPACE apart",
+    "ALTER TABLE cache ALTER body SET STORAGE EXTERNAL",
+];
+const FILL: &str = "INSERT INTO cache (body, place)
+    SELECT repeat('x', 3000), point(n, n) FROM generate_series(1, 500) n";
+
+/// Counts the rows through each index, and then adds 500.
+fn check_and_fill(cluster: &Cluster, expected: usize) -> Result<()> {
+    let mut client = session(cluster, &cluster.wait_writer()?, "postgres")?;
+    client.simple("SET enable_seqscan = off; SET jit = off")?.ok()?;
+    for condition in ["id > 0 AND body = repeat('x', 3000)", "place <@ box '(0,0),(999,999)'"] {
+        let found = client.value(&format!("SELECT count(*) FROM cache WHERE {condition}"))?;
+        ensure!(found == expected.to_string(), "{found} rows with {condition}, not {expected}");
+    }
+    client.simple(FILL)?.ok().map(drop)
+}
+
+#[test]
+fn a_clean_restart_keeps_unlogged_tables() -> Result<()> {
+    let scenario = Scenario::new("the only node restarts in each way");
+    let mut cluster = Cluster::of(1).start()?;
+    let mut client = session(&cluster, "n1", "postgres")?;
+    for sql in CACHE.iter().chain(&[FILL]) {
+        client.simple(sql)?.ok()?;
+    }
+    drop(client);
+    cluster.command("n1", &["config", "set", "postgresql.allow_in_place_tablespaces", "on"])?;
+    scenario.step("a lower setting needs a second start");
+    cluster.command("n1", &["config", "set", "postgresql.max_locks_per_transaction", "50"])?;
+    let said = cluster.says("n1", &["restart"])?;
+    ensure!(!said.contains("unlogged"), "{said}");
+    check_and_fill(&cluster, 500)?;
+    session(&cluster, "n1", "postgres")?
+        .simple("CREATE INDEX ON cache USING gist (place)")?
+        .ok()?;
+    for rows in [1000, 1500] {
+        cluster.stop_quorate("n1")?;
+        cluster.restart("n1")?;
+        check_and_fill(&cluster, rows)?;
+    }
+
+    scenario.step("a crash empties them, as in PostgreSQL");
+    let term = cluster.term();
+    cluster.kill_postmaster("n1")?;
+    cluster.wait_writer_after(term)?;
+    check_and_fill(&cluster, 0)
+}
+
+#[test]
+#[ignore = "long"]
+fn unlogged_rows_do_not_return_after_another_writer() -> Result<()> {
+    let scenario = Scenario::new("all nodes stop, the writer last");
+    let mut cluster = Cluster::of(3).start()?;
+    let create = CACHE[2].replace("TABLESPACE apart", "");
+    session(&cluster, "n1", "postgres")?.simple(&format!("{create}; {FILL}"))?.ok()?;
+    for (first, last, rows) in [(["n1", "n2"], "n3", 500), (["n2", "n3"], "n1", 0)] {
+        scenario.step(format!("{first:?} start first"));
+        for name in ["n3", "n2", "n1"] {
+            cluster.stop_quorate(name)?;
+        }
+        for name in first {
+            cluster.restart(name)?;
+        }
+        check_and_fill(&cluster, rows)?;
+        cluster.restart(last)?;
+        cluster.wait_healthy_within(limits::REJOIN)?;
+    }
+    cluster.command_until_done("n1", &["switchover", "--to", "n1"])?;
+    check_and_fill(&cluster, 0)?;
+    ensure!(!cluster.node("n1")?.data_dir().join("base/5/pgsql_tmp_unlogged").exists());
+    Ok(())
 }

@@ -7,6 +7,7 @@ use quorate_e2e::{Cluster, Scenario, limits, local, postgres};
 
 use crate::backups::{PRECIOUS, ROWS, write};
 use crate::common::{ask, wait_alert};
+use crate::users_objects::as_superuser;
 
 /// The segment of `pg_xact` in which PostgreSQL stops assigning IDs. Each has 2^20 of them.
 const LAST_SEGMENT: u32 = 2045;
@@ -89,13 +90,16 @@ fn an_operator_can_repair_the_stop_through_the_gateway() -> Result<()> {
 
 #[test]
 fn the_status_shows_why_the_first_commit_of_a_term_fails() -> Result<()> {
-    let _scenario = Scenario::new("a constraint on quorate.term rejects the next term's marker");
+    let _scenario = Scenario::new("a superuser has renamed the function that the marker calls");
     let mut cluster = Cluster::of(1).start()?;
-    let socket = cluster.node("n1")?.socket_dir();
-    local::query(&socket, "ALTER TABLE quorate.term ADD CONSTRAINT never CHECK (false) NOT VALID")?;
+    let rename = |cluster: &Cluster, from: &str, to: &str| {
+        let sql = format!("UPDATE pg_proc SET proname = '{to}' WHERE proname = '{from}'");
+        as_superuser(cluster, "n1", &sql)
+    };
+    rename(&cluster, "pg_logical_emit_message", "gone")?;
     cluster.stop_quorate("n1")?;
     cluster.restart("n1")?;
-    wait_warning(&cluster, "failed to write the term's first commit: new row for relation")?;
-    local::query(&socket, "ALTER TABLE quorate.term DROP CONSTRAINT never")?;
+    wait_warning(&cluster, "first commit: PostgreSQL reports: function pg_logical_emit_message")?;
+    rename(&cluster, "gone", "pg_logical_emit_message")?;
     write(&cluster, PRECIOUS)
 }

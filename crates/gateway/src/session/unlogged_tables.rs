@@ -1,6 +1,6 @@
 //! Ends a session that may have used an unlogged table, before it uses the next writer.
 //!
-//! Each writer begins with empty unlogged tables. A job that has filled a staging table would otherwise
+//! Another writer begins with empty unlogged tables. A job that has filled a staging table would otherwise
 //! go on, and replace real rows by none. Standbys cannot read such tables, so only writers matter.
 
 use quorate_wire::backend::Report;
@@ -34,7 +34,10 @@ pub(super) fn admit(client: &mut Client, server: &Server) -> bool {
 
 /// Not `40001`, because a retry of the last transaction alone would find the tables empty.
 pub(super) fn error() -> Report {
-    Report::fatal("57P01", "the writer changed, which has emptied all unlogged tables")
-        .detail("This session may have used one of them.")
-        .hint("Reconnect, and fill those tables again before you repeat the last transaction.")
+    Report::fatal(
+        "57P01",
+        "the writer changed or restarted, which may have emptied all unlogged tables",
+    )
+    .detail("This session may have used one of them.")
+    .hint("Reconnect, and check those tables before you repeat the last transaction.")
 }

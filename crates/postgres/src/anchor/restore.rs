@@ -8,7 +8,6 @@ use quorate_core::slots::Slot;
 use quorate_core::slots::anchor::{ANCHOR, CURSOR, GUARD, Record, SavedSlot, check_version};
 use tokio_postgres::error::SqlState;
 
-use super::session::has_code;
 use super::{Backlog, Session, on_disk};
 use crate::sql::literal;
 use crate::{Admin, Error, Promoted, ServerOptions};
@@ -171,5 +170,5 @@ fn lasting(error: &Error) -> Option<&'static str> {
         (SqlState::UNDEFINED_FILE, "its output plugin is not installed on the new writer"),
         (SqlState::INSUFFICIENT_PRIVILEGE, "the new writer does not allow its output plugin"),
     ];
-    reasons.into_iter().find(|(code, _)| has_code(error, code)).map(|(_, why)| why)
+    reasons.into_iter().find(|(code, _)| error.has_code(code)).map(|(_, why)| why)
 }

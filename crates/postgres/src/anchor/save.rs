@@ -8,7 +8,7 @@ use quorate_core::slots::anchor::{
 };
 use tokio_postgres::error::SqlState;
 
-use super::session::{Facts, Session, has_code};
+use super::session::{Facts, Session};
 use crate::Error;
 use crate::sql::is_true;
 
@@ -94,7 +94,7 @@ impl Session {
             saved.has_released |= matches!(step, SaveStep::Drop(_));
             match self.perform(&facts, step).await {
                 // No transaction ID is left, and vacuum needs the anchor gone to free some.
-                Err(e) if wanted.is_empty() && has_code(&e, &SqlState::PROGRAM_LIMIT_EXCEEDED) => {
+                Err(e) if wanted.is_empty() && e.has_code(&SqlState::PROGRAM_LIMIT_EXCEEDED) => {
                     self.drop_slot(GUARD).await?;
                     return self.drop_slot(ANCHOR).await.map(|()| saved);
                 }

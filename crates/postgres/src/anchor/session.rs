@@ -1,6 +1,6 @@
 //! The statements about the anchor, on the local server or on the writer's.
 //!
-//! The record is a column of `quorate.term`. A new table would be part of each publication
+//! The record is a field of [Quorate's own row](own_row). A new table would be part of each publication
 //! `FOR ALL TABLES`, and would stop its subscribers.
 
 use std::path::Path;
@@ -15,7 +15,7 @@ use tokio_postgres::{SimpleQueryMessage, SimpleQueryRow};
 
 use super::state_file::{snapshot_name, state_path};
 use crate::limits::CONSUMER_END_MILLISECONDS;
-use crate::sql::{Remote, consumers, field, is_true, literal, need};
+use crate::sql::{Remote, consumers, field, is_true, literal, need, own_row};
 use crate::{Admin, Error, timelines};
 
 /// Other sessions queue behind one that waits for a lock on the table.
@@ -27,8 +27,7 @@ const FACTS: &str = "
     SELECT (pg_control_system()).system_identifier, current_setting('server_version_num'),
         CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END,
         (pg_control_checkpoint()).redo_lsn, (pg_control_init()).bytes_per_wal_segment,
-        max(to_json(t) ->> 'anchor'), min(age(t.xmin)) <= 1
-    FROM quorate.term t";
+        max(fields ->> 'anchor'), min(age(written)) <= 1";
 
 /// One connection. Its temporary slots end with it, and with its first error.
 #[derive(Debug)]
@@ -70,19 +69,28 @@ impl Facts {
 }
 
 impl Session {
-    /// Connects to the local server. Only a superuser can log in while all connections are in use.
+    /// Connects to the local server. Only a superuser can log in while all connections are in use,
+    /// or change a diverted row.
     ///
     /// # Errors
     /// [`Error::Connect`].
     pub async fn local(admin: &Admin) -> Result<Self, Error> {
-        match Remote::open(&admin.own_login()).await {
-            Ok(remote) => Ok(Self(remote)),
-            Err(_) => Self::of_database(admin, "postgres").await,
+        if let Ok(session) = Remote::open(&admin.own_login()).await.map(Self)
+            && !session.is_row_diverted().await.unwrap_or(false)
+        {
+            return Ok(session);
         }
+        Self::of_database(admin, "postgres").await
+    }
+
+    async fn is_row_diverted(&self) -> Result<bool, Error> {
+        let rows =
+            self.ask("look for publications of quorate.term", &own_row::is_diverted()).await?;
+        Ok(rows.iter().any(|row| is_true(row, 0)))
     }
 
     pub(super) async fn of_database(admin: &Admin, database: &str) -> Result<Self, Error> {
-        Remote::open(&admin.superuser_login(database)).await.map(Self)
+        Remote::open(&admin.upkeep_login(database)).await.map(Self)
     }
 
     /// Connects to the server behind a socket.
@@ -103,7 +111,8 @@ impl Session {
     /// # Errors
     /// [`Error::Sql`], [`Error::Unreadable`].
     pub async fn facts(&self) -> Result<Facts, Error> {
-        let rows = self.ask("read the saved slots", FACTS).await?;
+        let sql = format!("{FACTS} FROM {}", own_row::row());
+        let rows = self.ask("read the saved slots", &sql).await?;
         let none = Error::Unreadable { what: "the saved slots", value: "no row".to_owned() };
         let row = rows.first().ok_or(none)?;
         let system_id = need::<i64>(row, 0, "a system identifier")?.cast_unsigned();
@@ -182,9 +191,12 @@ impl Session {
         let begin = format!(
             "SET LOCAL lock_timeout = {LOCK_WAIT_MS}; SET LOCAL synchronous_commit = local"
         );
-        let update = format!("UPDATE quorate.term SET anchor = {value}");
+        let update = match self.is_row_diverted().await? {
+            true => own_row::change_diverted(&format!("'anchor', {value}")),
+            false => format!("UPDATE quorate.term SET anchor = {value}"),
+        };
         match self.ask(ACTION, &format!("{begin}; {update}")).await {
-            Err(error) if has_code(&error, &SqlState::UNDEFINED_COLUMN) => {
+            Err(error) if error.has_code(&SqlState::UNDEFINED_COLUMN) => {
                 let add = "ALTER TABLE quorate.term ADD anchor text";
                 self.ask(ACTION, &format!("{begin}; {add}; {update}")).await.map(drop)
             }
@@ -237,8 +249,4 @@ impl Session {
         };
         Ok(messages.into_iter().filter_map(row).collect())
     }
-}
-
-pub(super) fn has_code(error: &Error, code: &SqlState) -> bool {
-    matches!(error, Error::Sql { source, .. } | Error::Connect(source) if source.code() == Some(code))
 }

@@ -7,7 +7,7 @@
 use super::connection::Pool;
 use super::{Admin, is_true, statement_log};
 use crate::Error;
-use crate::bootstrap::{ENTRY, RIGHTS};
+use crate::bootstrap::{ENTRY, RIGHTS, WITHOUT_TRIGGERS};
 
 /// The database with the rights and the table.
 pub(super) const DATABASE: &str = "postgres";
@@ -18,10 +18,28 @@ pub(super) const TEMPLATE: &str = "template1";
 /// Checks whether role `quorate` has the rights of [`RIGHTS`] in this database, by one example of
 /// each kind. An error also means no.
 pub(super) const HAS_RIGHTS: &str = "SELECT \
-     has_table_privilege('quorate', 'quorate.term', 'INSERT') \
-     AND has_column_privilege('quorate', 'pg_authid', 'rolpassword', 'SELECT') \
+     has_column_privilege('quorate', 'pg_authid', 'rolpassword', 'SELECT') \
      AND has_function_privilege('quorate', 'pg_promote(boolean, integer)', 'EXECUTE') \
      AND pg_has_role('quorate', 'pg_monitor', 'MEMBER')";
+
+/// Checks the functions that everybody may call, unless an operator has revoked that. Quorate then
+/// logs in as a superuser, because `pg_upgrade` fails on a grant for a function that has changed.
+pub(super) const HAS_FUNCTIONS: &str = "(SELECT bool_and(has_function_privilege(oid, 'EXECUTE')) \
+     FROM pg_proc WHERE pronamespace = 'pg_catalog'::regnamespace AND proname IN ( \
+     'pg_logical_emit_message', 'pg_stat_get_activity', 'pg_stat_get_wal_receiver', \
+     'pg_show_all_settings', 'pg_control_system', 'pg_control_checkpoint', 'pg_control_recovery'))";
+
+/// Checks the table. A restore that has just dropped it would fail if Quorate created it first.
+const HAS_TABLE: &str = "(EXISTS (SELECT FROM pg_class WHERE relname = 'term' \
+     AND relnamespace = to_regnamespace('quorate') AND has_table_privilege('quorate', oid, 'INSERT') \
+     AND has_schema_privilege('quorate', relnamespace, 'USAGE')) \
+     OR EXISTS (SELECT FROM pg_stat_activity WHERE datname = 'postgres' \
+     AND application_name IN ('pg_restore', 'psql') \
+     AND (state = 'active' OR state_change > clock_timestamp() - interval '2 s')))";
+
+/// Checks the setting of [`ENTRY`], if the server knows it.
+const SKIPS_TRIGGERS: &str = "(current_setting('event_triggers', true) IS NULL OR EXISTS ( \
+     SELECT FROM pg_roles WHERE rolname = 'quorate' AND 'event_triggers=off' = ANY (rolconfig)))";
 
 /// Checks two things: whether role `quorate` can log in without a connection limit; and whether the
 /// database exists, accepts connections, and grants `CONNECT` to the role.
@@ -65,15 +83,22 @@ impl Admin {
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`].
     pub async fn keep_access(&self) -> Result<Option<&'static str>, Error> {
-        let sql = format!("SELECT *, {} FROM ({STATE}) AS state", statement_log::is_set());
+        let is_quiet = statement_log::is_set();
+        let sql = format!("SELECT *, {is_quiet} AND {SKIPS_TRIGGERS} FROM ({STATE}) AS state");
         let row = self.questions.row("list privileges of role quorate", &sql).await?;
         let [role, database, open, named, has_settings] =
             [0, 1, 2, 3, 4].map(|column| is_true(&row, column));
         let state = State { role, database, open, named };
         // If a superuser had to log in to another database, that has no such table.
-        let rights = match self.questions.ask("list privileges of role quorate", HAS_RIGHTS).await {
+        let sql = format!("{HAS_RIGHTS} AND {HAS_TABLE}");
+        let rights = match self.questions.ask("list privileges of role quorate", &sql).await {
             Ok(answer) => answer.rows.iter().any(|row| is_true(row, 0)),
-            Err(Error::Sql { source, .. }) if source.as_db_error().is_some() => false,
+            // Class 42: the role or an object is missing, or not accessible.
+            Err(error)
+                if error.server_error().is_some_and(|it| it.code().code().starts_with("42")) =>
+            {
+                false
+            }
             Err(error) => return Err(error),
         };
         if role && open && named && rights && has_settings {
@@ -83,15 +108,23 @@ impl Admin {
         for repair in state.repairs() {
             superuser.ask("make the database postgres accept connections", repair).await?;
         }
-        // Log in again: now the best login may work.
-        superuser.renew();
-        // The transaction of a term's marker locks the table while it waits for standbys.
-        superuser.ask("limit the wait for locks", "SET lock_timeout = '2s'").await?;
+        // Never in the template, from which each new database would get the table.
+        let superuser = Pool::of_database(&self.options, &self.superuser, DATABASE);
+        let limits = format!("SET lock_timeout = '2s'; {WITHOUT_TRIGGERS}");
+        superuser.ask("limit the wait for locks", &limits).await?;
         for statement in ENTRY.iter().chain(RIGHTS.iter().filter(|_| !rights)) {
             superuser.ask("restore the privileges of role quorate", statement).await?;
         }
         superuser.ask("keep role quorate out of the log", &statement_log::set()).await?;
-        for pool in [&self.questions, &self.marker, &self.slow, &self.logins, &self.snapshots] {
+        for pool in [
+            &self.vitals,
+            &self.flushes,
+            &self.questions,
+            &self.marker,
+            &self.slow,
+            &self.logins,
+            &self.snapshots,
+        ] {
             pool.renew();
         }
         Ok(match (database, open, role && rights) {

@@ -22,7 +22,7 @@ pub(super) struct Background {
 impl Admin {
     pub(super) async fn background(&self, database: &str) -> Result<Background, Error> {
         self.superuser().await;
-        let login = self.superuser_login(database);
+        let login = self.upkeep_login(database);
         let (client, connection) = login.connect(NoTls).await.map_err(Error::Connect)?;
         let mut task = JoinSet::new();
         task.spawn(connection);

@@ -3,37 +3,11 @@
 use quorate_core::Lsn;
 use quorate_core::backup::drill::Integrity;
 
-use super::{Admin, is_true, literal, need};
+use super::{Admin, is_true, literal, need, without_event_triggers};
 use crate::limits::AMCHECK_LINES_MAX;
 use crate::{Error, PORT, tool};
 
-/// The time in Quorate's own row, in microseconds since 1970.
-const CANARY: &str = "(extract(epoch FROM at) * 1000000)::bigint";
-
 impl Admin {
-    /// Changes Quorate's own row on this writer, and returns the row's new value once standbys hold
-    /// it. The caller limits the time.
-    ///
-    /// # Errors
-    /// [`Error::Connect`], [`Error::Sql`].
-    pub async fn write_canary(&self) -> Result<i64, Error> {
-        let sql = format!(
-            "BEGIN; SET LOCAL synchronous_commit = on; \
-             UPDATE quorate.term SET at = greatest(clock_timestamp(), at + interval '1 us') \
-             RETURNING {CANARY}; COMMIT"
-        );
-        need(&self.slow.row("change Quorate's own row", &sql).await?, 0, "a time")
-    }
-
-    /// Whether this server has the change that [`Admin::write_canary`] returned, or a later one.
-    ///
-    /// # Errors
-    /// [`Error::Connect`], [`Error::Sql`].
-    pub async fn has_canary(&self, canary: i64) -> Result<bool, Error> {
-        let sql = format!("SELECT bool_or({CANARY} >= {canary}) FROM quorate.term");
-        Ok(is_true(&self.questions.row("read Quorate's own row", &sql).await?, 0))
-    }
-
     /// Writes a named restore point into this writer's WAL, and returns its position.
     ///
     /// # Errors
@@ -42,17 +16,6 @@ impl Admin {
         let sql = format!("SELECT pg_create_restore_point({})", literal(name));
         let row = self.superuser().await.row("create a restore point", &sql).await?;
         need(&row, 0, "a restore point's position")
-    }
-
-    /// Removes the former cluster's term from a restored server. A new cluster counts from 1.
-    ///
-    /// # Errors
-    /// [`Error::Connect`], [`Error::Sql`].
-    pub async fn forget_term(&self) -> Result<(), Error> {
-        // A writer recreates the table, and even its database, if they are missing.
-        let sql = "BEGIN READ WRITE; DO $$ BEGIN IF to_regclass('quorate.term') IS NOT NULL THEN \
-                   DELETE FROM quorate.term; END IF; END $$; COMMIT";
-        self.superuser().await.ask("remove the former cluster's term", sql).await.map(drop)
     }
 
     /// Sets the password of a restored server's first superuser, and returns that role's name.
@@ -93,6 +56,7 @@ impl Admin {
         command.arg(format!("--username={}", row.get(0).unwrap_or_default()));
         // Limits of roles and databases are meant for applications.
         let unlimited = "-c default_transaction_read_only=off -c statement_timeout=0";
+        let unlimited = format!("{unlimited} {}", without_event_triggers(&self.options));
         command.env("PGOPTIONS", unlimited).current_dir(&self.options.data_dir);
         // Warnings about collations come first, and would take the place of the damaged index.
         let asides = [

@@ -7,18 +7,18 @@
 use std::future::poll_fn;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use tokio::runtime::Handle;
-use tokio::task::JoinSet;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{AsyncMessage, Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
-use super::access::{DATABASE, HAS_RIGHTS, TEMPLATE};
+use super::access::{DATABASE, HAS_FUNCTIONS, HAS_RIGHTS, TEMPLATE};
 use super::failures::Failures;
+use super::pending_logins::PendingLogins;
 use super::statement_log;
-use crate::limits::{CONNECT_TIMEOUT, FALLBACK_MAX, PROBE_TIMEOUT};
+use crate::limits::{CONNECT_TIMEOUT, FALLBACK_MAX, LOCK_WAIT, PROBE_TIMEOUT};
 use crate::{Error, PORT, ROLE, SUPERUSER, ServerOptions};
 
 /// Settings of each session. They take precedence over those of roles, databases and configuration
@@ -45,14 +45,16 @@ const SETTINGS: [(&str, &str); 16] = [
     ("jit", "off"),
 ];
 
-/// Keeps at most one idle connection. Concurrent callers get connections of their own.
+/// Keeps at most one connection. Concurrent callers get their own, unless it is [shared](Self::shared).
 #[derive(Debug)]
 pub(super) struct Pool {
     options: Arc<ServerOptions>,
     config: Config,
     rights: Rights,
     superuser: Superuser,
-    idle: Mutex<Option<Connection>>,
+    kept: Mutex<Option<Arc<Connection>>>,
+    is_shared: bool,
+    pending: PendingLogins,
     failures: Failures,
     /// Whether the last attempt to log in has failed.
     has_failed: AtomicBool,
@@ -82,7 +84,11 @@ struct LoginAttempt {
 /// The name of a superuser who can log in. An operator may have renamed or locked the one that
 /// `initdb` created.
 #[derive(Debug, Clone)]
-pub(super) struct Superuser(Arc<Mutex<String>>);
+pub(super) struct Superuser {
+    name: Arc<Mutex<String>>,
+    /// A superuser's pools are short-lived, so they count their logins together.
+    pending: PendingLogins,
+}
 
 #[derive(Debug)]
 pub(super) struct Connection {
@@ -92,7 +98,7 @@ pub(super) struct Connection {
     /// Whether a commit's wait for a standby was cut short.
     local_only: Arc<AtomicBool>,
     /// The names of its prepared statements.
-    prepared: Vec<&'static str>,
+    prepared: tokio::sync::Mutex<Vec<&'static str>>,
 }
 
 /// The rows of all statements, and whether PostgreSQL reported a commit that no standby may hold.
@@ -103,18 +109,18 @@ pub(super) struct Answer {
 
 impl Default for Superuser {
     fn default() -> Self {
-        Self(Arc::new(Mutex::new(SUPERUSER.to_owned())))
+        Self { name: Arc::new(Mutex::new(SUPERUSER.to_owned())), pending: PendingLogins::default() }
     }
 }
 
 impl Superuser {
     pub(super) fn name(&self) -> String {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.name.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Records the name of a superuser.
     pub(super) fn set_name(&self, name: &str) {
-        name.clone_into(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        name.clone_into(&mut self.name.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }
 
@@ -135,7 +141,9 @@ impl Pool {
             config,
             rights: Rights::Quorate,
             superuser: superuser.clone(),
-            idle: Mutex::new(None),
+            kept: Mutex::new(None),
+            is_shared: false,
+            pending: PendingLogins::default(),
             failures: Failures::default(),
             has_failed: AtomicBool::new(false),
             runtime: Handle::try_current().ok(),
@@ -147,9 +155,22 @@ impl Pool {
         Self { failures: failures.clone(), ..self }
     }
 
+    /// Lets callers queue on one connection, which also outlives a caller that is cancelled. So they
+    /// need no login, which a lock on a catalog can block.
+    pub(super) fn shared(self) -> Self {
+        Self { is_shared: true, ..self }
+    }
+
+    /// Lets statements fail that wait for a lock.
+    pub(super) fn without_lock_waits(mut self) -> Self {
+        add_options(&mut self.config, &format!("-c lock_timeout={}", LOCK_WAIT.as_millis()));
+        self
+    }
+
     /// For statements that role `quorate` may not run.
     pub(super) fn superuser(options: &Arc<ServerOptions>, superuser: &Superuser) -> Self {
-        Self { rights: Rights::Superuser, ..Self::new(options, superuser, false) }
+        let pending = superuser.pending.clone();
+        Self { rights: Rights::Superuser, pending, ..Self::new(options, superuser, false) }
     }
 
     /// For statements in one database. PostgreSQL soon ends a statement whose caller has gone.
@@ -158,10 +179,8 @@ impl Pool {
         superuser: &Superuser,
         database: &str,
     ) -> Self {
-        let mut pool = Self::new(options, superuser, false);
-        let more = pool.config.get_options().unwrap_or_default();
-        let more = format!("{more} -c client_connection_check_interval=1s");
-        pool.config.options(more);
+        let mut pool = Self::superuser(options, superuser);
+        add_options(&mut pool.config, "-c client_connection_check_interval=1s");
         pool.rights = Rights::SuperuserIn(database.to_owned());
         pool
     }
@@ -169,8 +188,7 @@ impl Pool {
     /// Keeps a superuser's statements out of the log. For periodic checks that only read.
     pub(super) fn unlogged(mut self) -> Self {
         let off = switches(&statement_log::OFF.map(|(name, value)| (name, value.to_owned())));
-        let all = format!("{} {off}", self.config.get_options().unwrap_or_default());
-        self.config.options(all);
+        add_options(&mut self.config, &off);
         self
     }
 
@@ -187,10 +205,16 @@ impl Pool {
     fn config(&self) -> Config {
         let mut config = self.config.clone();
         if self.options.install.major() >= 17 {
-            config.options(format!(
-                "{} -c transaction_timeout=0",
-                self.config.get_options().unwrap_or_default()
-            ));
+            add_options(&mut config, "-c transaction_timeout=0");
+        }
+        config
+    }
+
+    /// Keeps users' login triggers, and their other event triggers, out of a session. Only a superuser
+    /// may ask for that, so role `quorate` has it as a setting.
+    pub(super) fn without_event_triggers(&self, mut config: Config) -> Config {
+        if config.get_user() != Some(ROLE) {
+            add_options(&mut config, super::without_event_triggers(&self.options));
         }
         config
     }
@@ -210,45 +234,81 @@ impl Pool {
         }
     }
 
-    /// Drops the idle connection, so that the next caller logs in again.
+    /// Drops the kept connection, so that the next caller logs in again.
     pub(super) fn renew(&self) {
-        *self.idle.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.kept() = None;
+    }
+
+    /// Opens the connection before it is needed.
+    pub(super) async fn warm(&self) -> Result<(), Error> {
+        let connection = self.take().await?;
+        *self.kept() = Some(connection);
+        Ok(())
+    }
+
+    /// Whether callers wait for a login.
+    pub(super) fn is_logging_in(&self) -> bool {
+        self.kept().is_none() && self.pending.any()
+    }
+
+    fn kept(&self) -> MutexGuard<'_, Option<Arc<Connection>>> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs the statements of `sql`, as one transaction unless they contain transaction commands.
     pub(super) async fn ask(&self, action: &'static str, sql: &str) -> Result<Answer, Error> {
-        self.ask_on(self.take().await?, action, sql).await
+        self.ask_on(&self.take().await?, action, sql).await
     }
 
-    /// The idle connection, or a new one.
-    async fn take(&self) -> Result<Connection, Error> {
-        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).take();
-        match idle.filter(Connection::is_good) {
-            Some(connection) => Ok(connection),
-            None => self.open().await,
+    /// The kept connection, or a new one.
+    async fn take(&self) -> Result<Arc<Connection>, Error> {
+        let found = {
+            let mut kept = self.kept();
+            kept.take_if(|connection| !connection.is_good());
+            if self.is_shared { kept.clone() } else { kept.take() }
+        };
+        if let Some(connection) = found {
+            return Ok(connection);
         }
+        let connection = Arc::new(Box::pin(self.open()).await?);
+        if self.is_shared {
+            *self.kept() = Some(Arc::clone(&connection));
+        }
+        Ok(connection)
     }
 
     async fn ask_on(
         &self,
-        connection: Connection,
+        connection: &Arc<Connection>,
         action: &'static str,
         sql: &str,
     ) -> Result<Answer, Error> {
-        // If the caller is cancelled here, the connection is dropped with its unread answer.
-        let result = connection.client.simple_query(sql).await;
+        self.finish(connection, action, sql, connection.client.simple_query(sql).await)
+    }
+
+    /// Notes the result of `sql`, and keeps or drops its connection.
+    fn finish(
+        &self,
+        connection: &Arc<Connection>,
+        action: &'static str,
+        sql: &str,
+        result: Result<Vec<SimpleQueryMessage>, tokio_postgres::Error>,
+    ) -> Result<Answer, Error> {
         let rejected = result.as_ref().err().and_then(|error| error.as_db_error());
         self.failures.note(action, rejected.map(|error| error.message()), Instant::now());
         let local_only = connection.local_only.swap(false, Ordering::AcqRel);
-        let messages = match result {
-            Ok(messages) => messages,
-            Err(source) => {
-                // The failed statement may have left a transaction open, so the connection is not
-                // reused.
-                return Err(Error::Sql { action, source });
-            }
-        };
-        *self.idle.lock().unwrap_or_else(PoisonError::into_inner) = Some(connection);
+        // A failure may have left a transaction open, or may end with another login. But after a wait
+        // for a lock, the next login might wait for the same one.
+        let has_waited = rejected.is_some_and(|error| {
+            [SqlState::LOCK_NOT_AVAILABLE, SqlState::QUERY_CANCELED].contains(error.code())
+        });
+        let is_reusable = result.is_ok() || has_waited && !sql.contains("BEGIN");
+        if !is_reusable {
+            self.kept().take_if(|kept| Arc::ptr_eq(kept, connection));
+        } else if !self.is_shared {
+            *self.kept() = Some(Arc::clone(connection));
+        }
+        let messages = result.map_err(|source| Error::Sql { action, source })?;
         let rows = messages.into_iter().filter_map(|message| match message {
             SimpleQueryMessage::Row(row) => Some(row),
             _ => None,
@@ -303,15 +363,19 @@ impl Pool {
     async fn open_as(&self, login: &LoginAttempt) -> Result<Connection, Error> {
         let mut config = self.config();
         config.user(&login.role).dbname(&login.database);
+        let config = self.without_event_triggers(config);
+        let turn = self.pending.begin(&login.database).await;
         let Some(runtime) = &self.runtime else { return Connection::open(&config).await };
-        // If the caller is dropped, this attempt ends, too.
-        let mut opening = JoinSet::new();
         let cloned = config.clone();
-        opening.spawn_on(async move { Connection::open(&cloned).await }, runtime);
-        match opening.join_next().await {
-            Some(Ok(opened)) => opened,
+        // The attempt outlives a cancelled caller, as its server process would.
+        let opening = runtime.spawn(async move {
+            let _turn = turn;
+            Connection::open(&cloned).await
+        });
+        match opening.await {
+            Ok(opened) => opened,
             // That runtime is shutting down.
-            Some(Err(_)) | None => Connection::open(&config).await,
+            Err(_) => Connection::open(&config).await,
         }
     }
 
@@ -336,21 +400,29 @@ impl Pool {
         self.ask(action, sql).await?.first_row(action)
     }
 
-    /// The first row of a frequent query, which each connection plans only once. The statements
-    /// in `prefix` run first, in the same transaction.
+    /// The first row of a frequent query, which each connection plans only once.
     pub(super) async fn prepared_row(
         &self,
         action: &'static str,
         name: &'static str,
-        (prefix, query): (&str, &str),
+        query: &str,
     ) -> Result<SimpleQueryRow, Error> {
-        let (mut connection, mut sql) = (self.take().await?, format!("EXECUTE {name}"));
-        if !connection.prepared.contains(&name) {
-            // After a failure, the connection is not reused.
-            connection.prepared.push(name);
-            sql = format!("PREPARE {name} AS {query}; {sql}");
+        let connection = self.take().await?;
+        let mut prepared = connection.prepared.lock().await;
+        if !prepared.contains(&name) {
+            let prepare = format!("PREPARE {name} AS {query}");
+            match connection.client.simple_query(&prepare).await {
+                // A caller that was cancelled may have prepared it.
+                Err(error) if error.code() != Some(&SqlState::DUPLICATE_PSTATEMENT) => {
+                    return self
+                        .finish(&connection, action, &prepare, Err(error))?
+                        .first_row(action);
+                }
+                Ok(_) | Err(_) => prepared.push(name),
+            }
         }
-        self.ask_on(connection, action, &format!("{prefix}{sql}")).await?.first_row(action)
+        drop(prepared);
+        self.ask_on(&connection, action, &format!("EXECUTE {name}")).await?.first_row(action)
     }
 }
 
@@ -381,7 +453,12 @@ impl Connection {
                 }
             }
         });
-        Ok(Self { client, fallback_since: None, local_only, prepared: Vec::new() })
+        Ok(Self {
+            client,
+            fallback_since: None,
+            local_only,
+            prepared: tokio::sync::Mutex::default(),
+        })
     }
 
     /// Whether the connection can be reused.
@@ -392,14 +469,22 @@ impl Connection {
 
     /// Whether the session has all rights of role `quorate`.
     async fn has_rights(&self) -> Result<bool, Error> {
-        match self.client.simple_query(HAS_RIGHTS).await {
+        match self.client.simple_query(&format!("{HAS_RIGHTS} AND {HAS_FUNCTIONS}")).await {
             Ok(answer) => Ok(answer.iter().any(
                 |message| matches!(message, SimpleQueryMessage::Row(row) if row.get(0) == Some("t")),
             )),
+            // If one is missing, a later statement fails and ends this session.
+            Err(source) if source.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => Ok(true),
             Err(source) if source.as_db_error().is_some() => Ok(false),
             Err(source) => Err(Error::Connect(source)),
         }
     }
+}
+
+/// Later switches override earlier ones.
+fn add_options(config: &mut Config, switches: &str) {
+    let all = format!("{} {switches}", config.get_options().unwrap_or_default());
+    config.options(all);
 }
 
 /// Formats settings as command-line switches, the form in which a client sends them.
@@ -423,10 +508,11 @@ fn is_rejection(code: &SqlState, routine: Option<&str>) -> bool {
         SqlState::TOO_MANY_CONNECTIONS => {
             matches!(routine, Some("InitializeSessionUserId" | "CheckMyDatabase"))
         }
-        // The server starts, stops or has crashed.
+        // The server starts, stops or has crashed, or a catalog is locked.
         SqlState::CANNOT_CONNECT_NOW
         | SqlState::ADMIN_SHUTDOWN
         | SqlState::CRASH_SHUTDOWN
+        | SqlState::LOCK_NOT_AVAILABLE
         | SqlState::QUERY_CANCELED => false,
         _ => true,
     }

@@ -40,8 +40,7 @@ impl Admin {
         if is_true(&row, 0) {
             return Ok(Term(0));
         }
-        let row = self.questions.row(action, "SELECT max(term) FROM quorate.term").await?;
-        Ok(Term(field(&row, 0, "a term")?.unwrap_or(0)))
+        Ok(self.recorded_term().await?.map_or(Term(0), |(term, _)| term))
     }
 
     /// The time of the last replayed commit, by its writer's clock, and a position after it.

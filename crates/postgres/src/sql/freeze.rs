@@ -1,11 +1,10 @@
-//! Freezes a standby and reads its position (rule R3).
+//! Freezes a standby and reads its position (rule R3). That needs no statement but the probe.
 
 use std::time::{Duration, Instant};
 
-use quorate_core::Lsn;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{Admin, field, is_true, need};
+use super::{Admin, Probe, WalReceiver};
 use crate::limits::WALRECEIVER_POLL;
 use crate::timelines::{self, Position};
 use crate::{Error, procfs};
@@ -30,14 +29,13 @@ impl Admin {
     /// [`Error::Timeout`] when one is still there after `within`, [`Error::Connect`],
     /// [`Error::Sql`].
     pub async fn terminate_walreceiver(&self, within: Duration) -> Result<bool, Error> {
-        let sql = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
         let deadline = Instant::now() + within;
         let mut found = false;
         loop {
-            let rows = self.questions.ask("look for its walreceiver", sql).await?.rows;
-            let Some(row) = rows.first() else { return Ok(found) };
+            let Some(WalReceiver { pid, .. }) = self.probe().await?.walreceiver else {
+                return Ok(found);
+            };
             found = true;
-            let pid: i32 = need(row, 0, "a process ID")?;
             // `pg_terminate_backend` ends only client backends.
             let ours = procfs::process(pid).is_some_and(|p| p.name == "postgres");
             if let Some(pid) = Pid::from_raw(pid).filter(|_| ours) {
@@ -56,7 +54,7 @@ impl Admin {
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`].
     pub async fn end_standby_queries(&self) -> Result<usize, Error> {
-        let sql = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+        let sql = "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) \
                    WHERE pg_is_in_recovery() AND backend_type = 'client backend' \
                    AND state <> 'idle' AND application_name <> 'quorate agent'";
         Ok(self.superuser().await.ask("end the queries that delay replay", sql).await?.rows.len())
@@ -74,31 +72,22 @@ impl Admin {
     pub async fn standby_position(&self) -> Result<StandbyPosition, Error> {
         // The wait event must be read before the position that it vouches for, so this takes two
         // queries.
-        let before = "SELECT \
-             (SELECT max(wait_event) FROM pg_stat_activity WHERE backend_type = 'startup'), \
-             EXISTS (SELECT FROM pg_stat_wal_receiver)";
-        let row = self.questions.row("report whether it still receives WAL", before).await?;
-        let exhausted =
-            matches!(row.get(0), Some("RecoveryWalStream" | "RecoveryRetrieveRetryInterval"));
-        let connected = is_true(&row, 1);
-        let after = "SELECT pg_is_in_recovery(), pg_last_wal_receive_lsn(), \
-             pg_last_wal_replay_lsn(), pg_size_bytes(current_setting('wal_segment_size'))";
-        let row = self.questions.row("report its position", after).await?;
-        if !is_true(&row, 0) {
+        let before = self.probe().await?;
+        let exhausted = before.is_exhausted();
+        let connected = before.walreceiver.is_some_and(|receiver| receiver.status.is_some());
+        let Probe { in_recovery, received, replayed, segment_bytes, .. } = self.probe().await?;
+        if !in_recovery {
             return Ok(StandbyPosition::NotYet("the server is not a standby"));
         }
         if connected {
             return Ok(StandbyPosition::NotYet("the walreceiver is still connected"));
         }
-        let received: Option<Lsn> = field(&row, 1, "the received position")?;
-        let replayed: Option<Lsn> = field(&row, 2, "the replayed position")?;
         if received.is_none() && !exhausted {
             return Ok(StandbyPosition::NotYet("the server is still replaying its own WAL"));
         }
         let Some(lsn) = received.max(replayed) else {
             return Ok(StandbyPosition::NotYet("the server has replayed nothing yet"));
         };
-        let segment_bytes = need(&row, 3, "the WAL segment size")?;
         let dir = self.options.data_dir.clone();
         let read = move || {
             let tli = timelines::held(&dir, lsn, segment_bytes)?;

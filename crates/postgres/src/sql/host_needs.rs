@@ -4,12 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_core::fitness::{Collation, Defect};
-use tokio::process::Command;
 use tokio::time::timeout;
 use tokio_postgres::SimpleQueryRow;
-use tokio_postgres::error::{DbError, SqlState};
+use tokio_postgres::error::SqlState;
 
-use super::access::{DATABASE, TEMPLATE};
 use super::connection::Pool;
 use super::{Admin, literal};
 use crate::Error;
@@ -18,17 +16,12 @@ use crate::Error;
 const ERROR_CHARS_MAX: usize = 200;
 
 /// Longest time for one step of a check, such as one database.
-const STEP_WAIT: Duration = Duration::from_secs(10);
+pub(super) const STEP_WAIT: Duration = Duration::from_secs(10);
 
 /// A prepared transaction can lock a catalog for ever.
-const LOCK_WAIT: &str = "SET lock_timeout = '2s';";
+pub(super) const LOCK_WAIT: &str = "SET lock_timeout = '2s';";
 
 const LOCKED: &str = "a catalog is locked";
-
-/// Empty without ICU.
-const ICU_VERSION: &str = "
-SELECT concat((SELECT pg_collation_actual_version(min(oid)) FROM pg_collation
-               WHERE collprovider = 'i'))";
 
 /// One database for each default collation comes first, so that a difference shows early.
 const DATABASES: &str = "
@@ -61,6 +54,8 @@ WHERE trim(name, ' \"') <> ''";
 pub struct HostCheck {
     /// The collations in use that come from the host.
     pub collations: BTreeSet<Collation>,
+    /// The same, with this host's versions.
+    pub host_collations: BTreeSet<Collation>,
     /// The libraries, as the catalogs name them.
     pub libraries: BTreeSet<String>,
     /// The defects.
@@ -77,26 +72,6 @@ impl Admin {
         Ok(first_column(&answer.rows).collect())
     }
 
-    /// The versions of glibc and of ICU's collations, which need no user's database.
-    pub async fn collation_libraries(&self) -> Option<String> {
-        // PostgreSQL reports glibc's version only for a collation, and a catalog may have none.
-        let mut getconf = Command::new("getconf");
-        crate::environment::set(getconf.as_std_mut(), "getconf", &self.options.environment);
-        crate::tool::become_user(getconf.as_std_mut(), self.options.run_as.as_ref());
-        getconf.arg("GNU_LIBC_VERSION").kill_on_drop(true);
-        // It prints nothing with another C library, whose collations have no versions.
-        let glibc = timeout(STEP_WAIT, getconf.output()).await.ok()?.ok()?.stdout;
-        let sql = format!("{LOCK_WAIT}{ICU_VERSION}");
-        for database in [DATABASE, TEMPLATE] {
-            let pool = Pool::of_database(&self.options, &self.superuser, database);
-            if let Ok(row) = step(pool.row("find the version of ICU", &sql)).await {
-                let glibc = String::from_utf8_lossy(&glibc);
-                return Some(format!("{}, ICU {}", glibc.trim(), row.get(0)?));
-            }
-        }
-        None
-    }
-
     /// Checks that no session waits for a catalog of a database. A login that does so ignores all
     /// timeouts and outlives its client, so repeated attempts would use up the connections.
     ///
@@ -104,7 +79,7 @@ impl Admin {
     /// The reason, in a few words.
     pub async fn check_unblocked(&self, database: &str) -> Result<(), String> {
         let sql = format!(
-            "SELECT 1 FROM pg_locks JOIN pg_database d ON d.oid = database \
+            "SELECT 1 FROM pg_locks JOIN pg_database d ON database IN (d.oid, 0) \
              WHERE NOT granted AND locktype = 'relation' AND relation < 16384 AND datname = {}",
             literal(database)
         );
@@ -156,10 +131,16 @@ impl Admin {
         }
         let needed = pool.ask("list the libraries in use", LIBRARIES).await?;
         check.libraries = first_column(&needed.rows).chain(preloaded.iter().cloned()).collect();
-        if !check.libraries.is_empty() {
-            let sql = missing_libraries(&check.libraries);
-            let missing = pool.ask("look for libraries", &sql).await?;
-            check.defects.extend(first_column(&missing.rows).map(|name| Defect::Library { name }));
+        for name in &check.libraries {
+            let sql = missing_libraries(&BTreeSet::from([name.clone()]));
+            let missing = match pool.ask("look for libraries", &sql).await {
+                // PostgreSQL cannot load a file that it may not see, on the writer either.
+                Err(error) if error.has_code(&SqlState::INSUFFICIENT_PRIVILEGE) => {
+                    name.rsplit('/').next().map(str::to_owned)
+                }
+                answer => first_column(&answer?.rows).next(),
+            };
+            check.defects.extend(missing.map(|name| Defect::Library { name }));
         }
         Ok(check)
     }
@@ -180,7 +161,10 @@ impl HostCheck {
         self.collations.insert(needed.clone());
         // glibc reports its version even for a locale that it lacks. Only a comparison loads that.
         let sql = format!("SELECT {actual}, 'a' < 'b' COLLATE {name}");
-        self.defects.extend(match pool.row("open a collation", &sql).await {
+        let opened = pool.row("open a collation", &sql).await;
+        let version = opened.as_ref().ok().and_then(|row| row.get(0)).map(str::to_owned);
+        self.host_collations.insert(Collation { version, ..needed.clone() });
+        self.defects.extend(match opened {
             Ok(row) if row.get(0) == needed.version.as_deref() => None,
             Ok(row) => Some(Defect::Collation { needed, actual: row.get(0).map(str::to_owned) }),
             Err(error) => Some(blame_host(format!("the collation {name}"), error)?),
@@ -211,7 +195,7 @@ pub(crate) fn missing_libraries(names: &BTreeSet<String>) -> String {
 
 /// The defect behind an error, or the error if it says nothing about the host.
 fn blame_host(subject: String, error: Error) -> Result<Defect, Error> {
-    let Some(said) = server_error(&error) else { return Err(error) };
+    let Some(said) = error.server_error() else { return Err(error) };
     let is_host = match *said.code() {
         // "database locale is incompatible with operating system" has no code of its own.
         SqlState::INTERNAL_ERROR => said.routine() == Some("CheckMyDatabase"),
@@ -226,20 +210,13 @@ fn blame_host(subject: String, error: Error) -> Result<Defect, Error> {
 }
 
 /// Limits the time of a step, and shortens its error for a heartbeat.
-async fn step<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
+pub(super) async fn step<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
     let silent = |_| format!("no answer within {} s", STEP_WAIT.as_secs());
-    timeout(STEP_WAIT, work).await.map_err(silent)?.map_err(|error| match server_error(&error) {
+    timeout(STEP_WAIT, work).await.map_err(silent)?.map_err(|error| match error.server_error() {
         Some(said) if *said.code() == SqlState::LOCK_NOT_AVAILABLE => LOCKED.to_owned(),
         Some(said) => said.message().chars().take(ERROR_CHARS_MAX).collect(),
         None => error.to_string(),
     })
-}
-
-fn server_error(error: &Error) -> Option<&DbError> {
-    match error {
-        Error::Connect(source) | Error::Sql { source, .. } => source.as_db_error(),
-        _ => None,
-    }
 }
 
 fn first_column(rows: &[SimpleQueryRow]) -> impl Iterator<Item = String> + '_ {

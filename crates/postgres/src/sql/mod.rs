@@ -1,9 +1,7 @@
 //! SQL on the local server, over its private socket, as role `quorate` if that can log in.
 //!
-//! Statements use the simple protocol, so no prepared statement can get lost. A connection serves
-//! one caller at a time and is reused only after a complete answer, so a cancelled caller leaves no
-//! unread rows. The marker has a connection of its own: it waits for standbys, and must not delay
-//! queries.
+//! Statements use the simple protocol, so no prepared statement can get lost. Each kind of wait has
+//! a connection of its own, so that none delays the probe.
 
 mod access;
 mod analyze;
@@ -21,7 +19,11 @@ mod failures;
 mod follow;
 mod freeze;
 mod host_needs;
+mod host_software;
 mod log_level;
+mod marker;
+pub(crate) mod own_row;
+mod pending_logins;
 mod probe;
 mod promote;
 mod schema_dump;
@@ -30,7 +32,6 @@ pub(crate) mod statement_log;
 mod subscriptions;
 mod unlogged;
 mod validation_query;
-mod wal_flush;
 mod wraparound;
 
 use std::sync::{Arc, Mutex};
@@ -47,17 +48,18 @@ use failures::Failures;
 pub use freeze::StandbyPosition;
 pub use host_needs::HostCheck;
 pub(crate) use host_needs::missing_libraries;
+pub use host_software::HostSoftware;
+pub use marker::Marker;
 use probe::{Identity, PendingRestart};
 pub use probe::{Probe, WalReceiver};
 pub use promote::Promoted;
+use quorate_core::Lsn;
 use quorate_core::fresh::Snapshot;
-use quorate_core::{Lsn, NodeId, Term, TimelineId};
 pub use schema_dump::Dump;
 pub use slots::{Setting, Slot};
 pub use subscriptions::Subscription;
 use tokio::sync::{Semaphore, watch};
 use tokio_postgres::SimpleQueryRow;
-use tokio_postgres::error::SqlState;
 pub use unlogged::UnloggedSearch;
 
 use crate::limits::{LOGIN_QUESTIONS_MAX, READY_POLL};
@@ -71,6 +73,9 @@ pub struct Admin {
     /// Values that are read once for each start of the server.
     identity: Mutex<Option<Identity>>,
     pending_restart: Mutex<PendingRestart>,
+    /// The probe, and what else elections and answers need. These statements call
+    /// only functions, because the views of statistics join catalogs that users can lock.
+    vitals: Pool,
     /// Short queries.
     questions: Pool,
     /// The term marker, which waits for standbys.
@@ -87,17 +92,6 @@ pub struct Admin {
     login_permits: Semaphore,
     superuser: Superuser,
     failures: Failures,
-}
-
-/// The result of writing a marker.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Marker {
-    /// A commit set holds it, if `synchronous_standby_names` is correct.
-    Held,
-    /// The wait for standbys was cut short: only this server is known to hold it.
-    LocalOnly,
-    /// The table already names a higher term: this server is not the newest writer.
-    Outdated,
 }
 
 /// A role that logs in, as PostgreSQL describes it. The verifier is a secret.
@@ -134,12 +128,13 @@ impl Admin {
         Self {
             identity: Mutex::default(),
             pending_restart: Mutex::default(),
+            vitals: pool(false).shared().without_lock_waits(),
             questions: pool(true),
             marker: pool(false),
             slow: pool(false),
             logins: pool(true),
             snapshots: pool(true),
-            flushes: pool(false),
+            flushes: pool(false).shared(),
             superuser,
             failures,
             login_permits: Semaphore::new(LOGIN_QUESTIONS_MAX),
@@ -170,7 +165,12 @@ impl Admin {
         Pool::of_database(&self.options, &self.superuser, database).login()
     }
 
-    /// Waits until the server accepts connections.
+    /// The same, for work that must run no event trigger.
+    pub(crate) fn upkeep_login(&self, database: &str) -> tokio_postgres::Config {
+        self.slow.without_event_triggers(self.superuser_login(database))
+    }
+
+    /// Waits until the server accepts connections, and no lock on a catalog blocks the probe.
     ///
     /// # Errors
     /// [`Error::NotRunning`] when it ends instead, [`Error::Stalled`] after `within` without
@@ -185,7 +185,9 @@ impl Admin {
             if let Status::NotRunning { last_exit } = &*status.borrow() {
                 return Err(Error::NotRunning(last_exit.clone().unwrap_or_default()));
             }
-            if self.questions.row("run a test statement", "SELECT 1").await.is_ok() {
+            if self.vitals.row("run a test statement", "SELECT 1").await.is_ok()
+                && !Box::pin(self.probe()).await.is_err_and(|error| error.is_locked())
+            {
                 return Ok(());
             }
             patience.check().await?;
@@ -193,14 +195,15 @@ impl Admin {
         }
     }
 
-    /// Opens the connections that a promotion will need, to save time later.
+    /// Opens the connections that a promotion and answers will need, because later logins may fail.
     ///
     /// # Errors
     /// [`Error::Connect`].
     pub async fn warm(&self) -> Result<(), Error> {
-        self.questions.row("run a test statement", "SELECT 1").await?;
-        self.marker.row("run a test statement", "SELECT 1").await?;
-        self.slow.row("run a test statement", "SELECT 1").await.map(drop)
+        for pool in [&self.marker, &self.flushes, &self.questions, &self.slow, &self.logins] {
+            pool.warm().await?;
+        }
+        Ok(())
     }
 
     /// Commits an empty transaction that has an id, without waiting for standbys. Standbys that
@@ -210,43 +213,6 @@ impl Admin {
     /// [`Error::Connect`], [`Error::Sql`].
     pub async fn end_an_id(&self) -> Result<(), Error> {
         self.questions.row("assign a transaction ID", "SELECT pg_current_xact_id()").await.map(drop)
-    }
-
-    /// Records the writer in `quorate.term` by one synchronous transaction. Returns when the
-    /// synchronous standbys hold it. The caller limits the time.
-    ///
-    /// # Errors
-    /// [`Error::Connect`], [`Error::Sql`].
-    pub async fn write_marker(
-        &self,
-        term: Term,
-        tli: TimelineId,
-        node: NodeId,
-    ) -> Result<Marker, Error> {
-        // The marker is a proof, so it needs `synchronous_commit = on`, whatever the cluster uses
-        // for other commits.
-        let sql = format!(
-            "BEGIN; SET LOCAL synchronous_commit = on; \
-             INSERT INTO quorate.term AS t (term, timeline, node, at) \
-             VALUES ({term}, {tli}, '{node}', clock_timestamp()) \
-             ON CONFLICT ((true)) DO UPDATE SET term = excluded.term, \
-             timeline = excluded.timeline, node = excluded.node, at = excluded.at \
-             WHERE t.term <= excluded.term RETURNING t.term; COMMIT"
-        );
-        let answer = match self.marker.ask("write the term's first commit", &sql).await {
-            // No transaction ID is left. An operator must be able to log in and repair that.
-            Err(Error::Sql { source, .. })
-                if source.code() == Some(&SqlState::PROGRAM_LIMIT_EXCEEDED) =>
-            {
-                return self.write_bare_marker(term).await;
-            }
-            answer => answer?,
-        };
-        Ok(match (answer.rows.is_empty(), answer.local_only) {
-            (true, _) => Marker::Outdated,
-            (false, true) => Marker::LocalOnly,
-            (false, false) => Marker::Held,
-        })
     }
 
     /// Writes a checkpoint, on a standby a restart point. May take long.
@@ -267,7 +233,7 @@ impl Admin {
                    replace(replace(datname, '%', '%25'), ',', '%2C'), ',') \
                    FROM pg_subscription s JOIN pg_database d ON d.oid = s.subdbid \
                    WHERE lower(subsynccommit) IN ('off', 'local', 'false', 'no', '0'))";
-        let row = self.snapshots.prepared_row("report a snapshot", "snapshot", ("", sql)).await?;
+        let row = self.snapshots.prepared_row("report a snapshot", "snapshot", sql).await?;
         let [text, names] = [0, 1].map(|column| row.get(column).unwrap_or_default());
         let names = names.split_terminator(',');
         let databases = names.map(|name| name.replace("%2C", ",").replace("%25", "%")).collect();
@@ -281,7 +247,7 @@ impl Admin {
     /// [`Error::Connect`], [`Error::Sql`] (on a standby too).
     pub async fn current_flush_lsn(&self) -> Result<Lsn, Error> {
         let sql = "SELECT pg_current_wal_flush_lsn()";
-        let row = self.questions.row("report the end of its WAL", sql).await?;
+        let row = self.vitals.prepared_row("report the end of its WAL", "flushed", sql).await?;
         need(&row, 0, "the end of the WAL")
     }
 
@@ -341,8 +307,9 @@ impl Admin {
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`].
     pub async fn wait_event_of(&self, pid: i32) -> Result<Option<String>, Error> {
-        let sql = format!("SELECT max(wait_event) FROM pg_stat_activity WHERE pid = {pid}");
-        let row = self.questions.row("report a server process's wait event", &sql).await?;
+        let sql =
+            format!("SELECT max(wait_event) FROM pg_stat_get_activity({pid}) WHERE pid = {pid}");
+        let row = self.vitals.row("report a server process's wait event", &sql).await?;
         Ok(row.get(0).map(str::to_owned))
     }
 
@@ -351,8 +318,10 @@ impl Admin {
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`].
     pub async fn application_of(&self, pid: i32) -> Result<Option<String>, Error> {
-        let sql = format!("SELECT max(application_name) FROM pg_stat_activity WHERE pid = {pid}");
-        let row = self.questions.row("report a client's application name", &sql).await?;
+        let sql = format!(
+            "SELECT max(application_name) FROM pg_stat_get_activity({pid}) WHERE pid = {pid}"
+        );
+        let row = self.vitals.row("report a client's application name", &sql).await?;
         Ok(row.get(0).map(str::to_owned))
     }
 
@@ -363,8 +332,9 @@ impl Admin {
     pub async fn cancel_backend(&self, pid: i32) -> Result<Cancelled, Error> {
         let sql = format!(
             "SELECT CASE WHEN wait_event = 'SyncRep' THEN NULL ELSE pg_cancel_backend(pid) END \
-             FROM pg_stat_activity WHERE pid = {pid}"
+             FROM pg_stat_get_activity({pid}) WHERE pid = {pid}"
         );
+        // Its error for a superuser's backend would cost the probe's connection.
         let rows = self.questions.ask("cancel a statement", &sql).await?.rows;
         Ok(match rows.first().map(|row| row.get(0)) {
             None | Some(Some("f")) => Cancelled::Gone,
@@ -372,6 +342,11 @@ impl Admin {
             Some(Some(_)) => Cancelled::Sent,
         })
     }
+}
+
+/// The switch with which a superuser logs in without users' login triggers, if the server has those.
+pub(crate) fn without_event_triggers(options: &ServerOptions) -> &'static str {
+    if options.install.major() >= 17 { "-c event_triggers=off" } else { "" }
 }
 
 /// Parses a column that may be null.

@@ -38,6 +38,8 @@ pub struct Probe {
     pub writing: Option<OpenTransaction>,
     /// Identifies the database system.
     pub system_id: u64,
+    /// Bytes of one WAL segment.
+    pub segment_bytes: u64,
     /// Seconds since 1970 at which the postmaster started.
     pub started_at: f64,
     /// Parameters whose new value needs a restart.
@@ -56,6 +58,7 @@ pub(super) struct Identity {
     version: String,
     started_at: f64,
     system_id: u64,
+    segment_bytes: u64,
     timeline: TimelineId,
 }
 
@@ -83,6 +86,11 @@ impl Probe {
         matches!(wait, Some("RecoveryWalStream" | "RecoveryRetrieveRetryInterval"))
     }
 
+    /// Whether a standby's replay is paused.
+    pub fn is_paused(&self) -> bool {
+        self.startup_wait.as_deref() == Some("RecoveryPause")
+    }
+
     /// Whether queries see everything in this server's WAL.
     pub fn has_replayed_all(&self) -> bool {
         // The received position is unknown until a stream has sent something.
@@ -98,12 +106,14 @@ impl Probe {
 /// The query does not read the control file, which is locked while PostgreSQL writes it. On a slow
 /// disk this takes long, and a healthy server would seem to hang. [`Admin::identity`] reads the
 /// file once for each start.
+///
+/// It names no table or view, so it needs a lock only after PostgreSQL has emptied its caches.
 const SQL: &str = "\
 SELECT pg_is_in_recovery(), pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn(),
   CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END,
   CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_insert_lsn() END,
   CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_walfile_name(pg_current_wal_insert_lsn()) END,
-  w.received_tli, a.receiver, w.status, a.startup_wait,
+  w.received_tli, coalesce(w.pid, a.receiver), w.status, a.startup_wait,
   extract(epoch FROM pg_postmaster_start_time()),
   pg_conf_load_time(),
   concat_ws(',',
@@ -133,14 +143,13 @@ FROM (SELECT max(wait_event) FILTER (WHERE backend_type = 'startup') AS startup_
       FROM (SELECT *, backend_xid IS NOT NULL
               AND (state = 'active' OR state_change > clock_timestamp() - interval '1 s')
               AND concat(wait_event_type) <> 'Lock' AND concat(wait_event) <> 'SyncRep' AS writes
-            FROM pg_stat_activity) AS activity OFFSET 0) AS a
-  LEFT JOIN pg_stat_wal_receiver AS w ON true,
+            FROM pg_stat_get_activity(NULL)) AS activity OFFSET 0) AS a
+  LEFT JOIN pg_stat_get_wal_receiver() AS w ON true,
   (SELECT pg_current_snapshot() AS snapshot OFFSET 0) AS now";
 
-/// `pg_settings` formats every parameter, which costs more than the whole probe.
+/// This formats every parameter, which costs more than the whole probe.
 const PENDING_RESTART: &str = "\
-SET LOCAL statement_timeout = 0;
-SELECT pg_conf_load_time(), string_agg(name, ',') FROM pg_settings WHERE pending_restart";
+SELECT pg_conf_load_time(), string_agg(name, ',') FROM pg_show_all_settings() WHERE pending_restart";
 
 /// Finds the session that holds the lock for which replay waits, the oldest first. Replay takes
 /// only exclusive locks, so every other lock on the same object blocks it. `pg_blocking_pids` does
@@ -150,10 +159,10 @@ const HOLDER: &str = "\
 WITH locks AS MATERIALIZED (SELECT *, (locktype, database, relation, classid, objid, objsubid)::text
     AS thing FROM pg_locks)
 SELECT a.pid, (extract(epoch FROM clock_timestamp() - a.xact_start) * 1000)::bigint
-FROM pg_stat_activity AS startup
+FROM pg_stat_get_activity(NULL) AS startup
   JOIN locks AS wanted ON wanted.pid = startup.pid AND NOT wanted.granted
   JOIN locks AS held ON held.thing = wanted.thing AND held.granted
-  JOIN pg_stat_activity AS a ON a.pid = held.pid AND a.pid <> startup.pid
+  JOIN pg_stat_get_activity(NULL) AS a ON a.pid = held.pid AND a.pid <> startup.pid
 WHERE startup.backend_type = 'startup' AND a.xact_start IS NOT NULL ORDER BY a.xact_start LIMIT 1";
 
 impl Admin {
@@ -166,17 +175,19 @@ impl Admin {
         let sql = "SELECT s.system_identifier, \
              greatest(c.timeline_id, r.min_recovery_end_timeline), \
              (SELECT rolname FROM pg_roles WHERE rolsuper AND rolcanlogin ORDER BY oid LIMIT 1), \
-             split_part(current_setting('server_version'), ' ', 1) \
+             split_part(current_setting('server_version'), ' ', 1), \
+             pg_size_bytes(current_setting('wal_segment_size')) \
              FROM pg_control_system() AS s, \
              pg_control_checkpoint() AS c, pg_control_recovery() AS r";
-        let row = self.questions.row("read its control file", sql).await?;
+        let row = self.vitals.row("read its control file", sql).await?;
         let system_id = need(&row, 0, "the system identifier")?;
         let timeline = TimelineId(need(&row, 1, "a timeline")?);
         if let Some(name) = row.get(2) {
             self.superuser.set_name(name);
         }
         let version = need(&row, 3, "its version")?;
-        let identity = Identity { version, started_at, system_id, timeline };
+        let segment_bytes = need(&row, 4, "the WAL segment size")?;
+        let identity = Identity { version, started_at, system_id, segment_bytes, timeline };
         *self.identity.lock().unwrap_or_else(PoisonError::into_inner) = Some(identity.clone());
         Ok(identity)
     }
@@ -187,7 +198,7 @@ impl Admin {
         if Some(known.loaded_at.as_str()) == loaded_at {
             return Ok(known.names);
         }
-        let row = self.questions.row("list settings that need a restart", PENDING_RESTART).await?;
+        let row = self.vitals.row("list settings that need a restart", PENDING_RESTART).await?;
         let found = PendingRestart { loaded_at: need(&row, 0, "a time")?, names: names(&row, 1) };
         self.pending_restart.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&found);
         Ok(found.names)
@@ -198,11 +209,9 @@ impl Admin {
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`], [`Error::Unreadable`].
     pub async fn probe(&self) -> Result<Probe, Error> {
-        // On an overloaded host, a timeout would only cost the connection and its plan.
-        let sql = ("SET LOCAL statement_timeout = 0; ", SQL);
-        let row = self.questions.prepared_row("report its state", "quorate_probe", sql).await?;
+        let row = self.vitals.prepared_row("report its state", "quorate_probe", SQL).await?;
         let holder = match row.get(13) {
-            Some("Lock") => self.holder().await?,
+            Some("Lock") => self.holder().await.unwrap_or_default(),
             Some(_) | None => None,
         };
         let started_at = need(&row, 10, "the start time")?;
@@ -237,6 +246,7 @@ impl Admin {
             writing: transaction(&row, 18)?,
             version: identity.version,
             system_id: identity.system_id,
+            segment_bytes: identity.segment_bytes,
             started_at,
             pending_restart,
             unsafe_settings: names(&row, 12),
@@ -245,8 +255,13 @@ impl Admin {
         })
     }
 
+    /// Whether the probe has lost its connection, and waits for the next.
+    pub fn is_probe_logging_in(&self) -> bool {
+        self.vitals.is_logging_in()
+    }
+
     async fn holder(&self) -> Result<Option<OpenTransaction>, Error> {
-        let rows = self.questions.ask("report which session delays replay", HOLDER).await?.rows;
+        let rows = self.vitals.ask("report which session delays replay", HOLDER).await?.rows;
         rows.first().map_or(Ok(None), |row| transaction(row, 0))
     }
 }

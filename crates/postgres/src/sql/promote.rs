@@ -1,12 +1,16 @@
 //! Promotes a standby to exactly the granted timeline (rule R9).
 
+use std::fs::OpenOptions;
 use std::time::Duration;
 
 use quorate_core::{Lsn, TimelineId};
+use rustix::fs::OFlags;
+use rustix::process::{Pid, Signal, kill_process};
 
-use super::{Admin, field, is_true, need};
+use super::{Admin, field, need};
+use crate::files::open_or_make;
 use crate::limits::PROMOTE_POLL;
-use crate::{Error, Patience, timelines};
+use crate::{Error, Patience, procfs, timelines};
 
 /// The result of a promotion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,18 +39,29 @@ impl Admin {
         if target.0 < 2 || timelines::is_taken(&self.options.data_dir, target) {
             return Err(refuse("this timeline already exists".to_owned()));
         }
+        // PostgreSQL removes this file at the end of recovery.
+        if !self.options.data_dir.join("standby.signal").exists() {
+            return Err(refuse("the server is already a primary".to_owned()));
+        }
         let options = self.options.clone();
         let reserve = move || timelines::reserve(&options, target);
         tokio::task::spawn_blocking(reserve).await.map_err(|err| refuse(err.to_string()))??;
-        let row = self
-            .questions
-            .row("begin its promotion", "SELECT pg_is_in_recovery() AND pg_promote(false)")
-            .await?;
-        if !is_true(&row, 0) {
-            return Err(refuse("the server is already a primary".to_owned()));
-        }
+        self.signal_promotion()?;
         let (tli, next_xid) = self.wait_promoted(within).await?;
         self.promoted(target, tli, next_xid)
+    }
+
+    /// Does what `pg_ctl promote` does. A statement could wait for a lock that the lost writer held,
+    /// and that only the promotion releases.
+    fn signal_promotion(&self) -> Result<(), Error> {
+        let dir = &self.options.data_dir;
+        let postmaster = procfs::postmaster_of(dir).and_then(Pid::from_raw);
+        let postmaster = postmaster.ok_or(Error::NotRunning("it has no postmaster".to_owned()))?;
+        let (file, owner) = (dir.join("promote"), self.options.run_as.as_ref());
+        open_or_make(&file, OpenOptions::new().write(true), OFlags::empty(), owner)
+            .map_err(Error::io("make", &file))?;
+        kill_process(postmaster, Signal::USR1)
+            .map_err(|errno| Error::io("signal the server in", dir)(errno.into()))
     }
 
     /// The result of a server's promotion of itself when it started. The server must already accept
@@ -88,11 +103,15 @@ impl Admin {
         let next = "SELECT pg_snapshot_xmax(pg_current_snapshot())";
         let mut patience = Patience::new(&self.options, "the promotion", within);
         loop {
-            let row = self.questions.row("report whether its promotion has finished", sql).await?;
-            if let Some(file) = field::<String>(&row, 0, "a WAL file name")? {
+            let file = match self.vitals.row("report whether its promotion has finished", sql).await
+            {
+                Err(error) if error.is_locked() => None,
+                row => field::<String>(&row?, 0, "a WAL file name")?,
+            };
+            if let Some(file) = file {
                 let bad = || Error::Unreadable { what: "a WAL file name", value: file.clone() };
                 let tli = timelines::of_file_name(&file).ok_or_else(bad)?;
-                let row = self.questions.row("report its next transaction ID", next).await?;
+                let row = self.vitals.row("report its next transaction ID", next).await?;
                 return Ok((tli, need(&row, 0, "the next transaction ID")?));
             }
             patience.check().await?;

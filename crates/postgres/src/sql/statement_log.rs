@@ -46,6 +46,7 @@ impl Admin {
         let is_outdated = is_outdated.join(" OR ");
         let sql = format!("SELECT FROM pg_roles WHERE rolname = session_user AND ({is_outdated})");
         if !self.questions.ask("list settings of role quorate", &sql).await?.rows.is_empty() {
+            self.vitals.renew();
             self.questions.renew();
         }
         Ok(())

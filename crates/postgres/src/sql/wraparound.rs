@@ -1,9 +1,8 @@
-//! How many transaction IDs are left, and a term marker that needs none.
+//! How many transaction IDs are left.
 
-use quorate_core::Term;
 use quorate_core::status::Wraparound;
 
-use super::{Admin, Marker, is_true, need};
+use super::{Admin, is_true, need};
 use crate::Error;
 
 /// PostgreSQL stops assigning IDs at this age of the oldest one: 3 million before 2^31 - 1.
@@ -38,17 +37,5 @@ impl Admin {
             database: need(&row, 2, "a database")?,
             holder: row.get(3).map(str::to_owned),
         })
-    }
-
-    /// Flushes WAL of this term without a transaction ID. Rule R10 needs only that a commit set
-    /// holds some WAL of the term's timeline.
-    pub(super) async fn write_bare_marker(&self, term: Term) -> Result<Marker, Error> {
-        let sql = format!("SELECT FROM quorate.term WHERE term > {term}");
-        if !self.marker.ask("read quorate.term", &sql).await?.rows.is_empty() {
-            return Ok(Marker::Outdated);
-        }
-        // A message outside a transaction is not flushed by itself, but a switch is.
-        let sql = "SELECT pg_logical_emit_message(false, 'quorate', ''); SELECT pg_switch_wal()";
-        self.marker.ask("write the term's first WAL record", sql).await.map(|_| Marker::Held)
     }
 }

@@ -74,11 +74,11 @@ async fn from_nothing_to_writer() {
     assert_eq!(promoted.tli, TimelineId(7));
     assert!(promoted.fork_lsn >= position.lsn && promoted.next_xid > 700, "{promoted:?}");
     let mut copy = node.copy_wal(root.path());
-    let marker = node.admin.write_marker(Term(3), promoted.tli, n1()).await.unwrap();
+    let marker = node.admin.write_marker().await.unwrap();
     assert_eq!(marker, Marker::Held);
+    node.admin.record_term(Term(3), promoted.tli, n1()).await.unwrap();
     assert_eq!(node.sql("SELECT term || node FROM quorate.term").await, "3n1");
-    let older = node.admin.write_marker(Term(2), promoted.tli, n1()).await.unwrap();
-    assert_eq!(older, Marker::Outdated);
+    assert_eq!(node.admin.recorded_term().await.unwrap(), Some((Term(3), promoted.tli)));
     copy.kill().unwrap();
     copy.wait().unwrap();
     let begin = Instant::now();
@@ -270,11 +270,11 @@ async fn a_marker_waits_for_its_standby_and_reports_a_wait_cut_short() {
         assert_eq!(node.admin.cancel_backend(pid).await.unwrap(), Cancelled::WaitsForStandby);
         node.sql(&format!("SELECT pg_cancel_backend({pid})")).await;
     };
-    let (marker, ()) = tokio::join!(node.admin.write_marker(Term(1), TimelineId(2), n1()), judge);
+    let (marker, ()) = tokio::join!(node.admin.write_marker(), judge);
     assert_eq!(marker.unwrap(), Marker::LocalOnly);
     let mut receiver = node.copy_wal(root.path());
     let begin = Instant::now();
-    let marker = node.admin.write_marker(Term(2), TimelineId(2), n1()).await.unwrap();
+    let marker = node.admin.write_marker().await.unwrap();
     report("marker, from the start of its standby", begin);
     assert_eq!(marker, Marker::Held);
     receiver.kill().unwrap();

@@ -248,7 +248,11 @@ pub(crate) async fn restart(
     wait: u64,
 ) -> Result<()> {
     let status = fetch_status(global).await?;
-    if serving(&status).is_some_and(|writer| rolling || writer == node.unwrap_or(status.me)) {
+    // Without a successor, the writer keeps its unlogged tables.
+    let may_move = status.candidates.iter().any(|it| rolling || it.eligible);
+    if may_move
+        && serving(&status).is_some_and(|writer| rolling || writer == node.unwrap_or(status.me))
+    {
         unlogged::warn(global, "a restart of the writer").await;
     }
     if !rolling {

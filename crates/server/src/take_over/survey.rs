@@ -230,8 +230,7 @@ pub(super) async fn changes(
 fn check_applications(facts: &Facts, report: &mut Report) {
     report.add(
         Kind::Differs,
-        "the gateway rejects statements and logins that lower synchronous_commit: look for them in \
-         your applications",
+        "commits wait for the quorum even if an application lowers synchronous_commit",
     );
     report.add(
         Kind::Differs,
@@ -331,7 +330,7 @@ fn check_part(facts: &Facts, joins: bool, report: &mut Report) {
     report.obstacle(obstacle);
 }
 
-/// Quorate starts every server as a standby, and that empties unlogged relations.
+/// Standbys have no copy of unlogged relations.
 async fn check_unlogged(
     server: &FormerServer,
     options: &ServerOptions,
@@ -347,11 +346,14 @@ async fn check_unlogged(
         }
     }
     if !found.is_empty() {
-        report.loss("unlogged", format!(
-            "the take-over, every restart and every failover reset unlogged tables and sequences: {}. Run \
+        report.loss(
+            "unlogged",
+            format!(
+                "every failover and switchover resets unlogged tables and sequences: {}. Run \
              ALTER TABLE … SET LOGGED",
-            some(found)
-        ));
+                some(found)
+            ),
+        );
     }
 }
 

@@ -60,7 +60,9 @@ impl Database {
             if let Some(end) = probe.replayed.filter(|_| probe.has_replayed_all()) {
                 return Ok(end);
             }
-            self.admin.pause_replay(false).await?;
+            if probe.is_paused() {
+                self.admin.pause_replay(false).await?;
+            }
             patience.check().await?;
             sleep(POSITION_POLL).await;
         }

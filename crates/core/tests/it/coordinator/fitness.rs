@@ -1,7 +1,7 @@
 //! Hosts that differ from the writer's.
 
 use quorate_core::admission::{Admission, admit};
-use quorate_core::candidates::candidates;
+use quorate_core::candidates::{candidates, checking_successor};
 use quorate_core::fitness::{Collation, Defect, Unchecked, answers_alike};
 
 use super::*;
@@ -148,4 +148,36 @@ fn a_winner_with_an_unchecked_database_serves_only_if_it_sorts_like_the_last_wri
     assert!(matches!(admit(&seen.view_of("a"), LONG), Admission::Wait(_)));
     seen.state.baseline.allowed = Some(Term(4));
     assert_eq!(admit(&seen.view_of("a"), LONG), Admission::Serve);
+}
+
+#[test]
+fn a_refreshed_collation_is_a_difference_only_with_another_version() {
+    let mut seen = Seen::serving();
+    seen.state.baseline.defects = vec![newer_icu()];
+    for (name, version) in [("b", "153.136"), ("c", "153.120")] {
+        let version = Some(version.to_owned());
+        let own = Collation { provider: "icu".into(), locale: "en-US".into(), version };
+        seen.status(name).vitals.fitness.host_collations = Some(vec![own]);
+    }
+    assert_eq!(seen.eligible(), [node("b")]);
+}
+
+#[test]
+fn a_host_that_equals_the_writers_needs_no_check() {
+    let mut seen = Seen::serving();
+    for (name, digest) in [("a", "one"), ("b", "one"), ("c", "other")] {
+        seen.status(name).vitals.fitness.host_digest = Some(digest.to_owned());
+    }
+    for (name, is_awaited) in [("b", false), ("c", true)] {
+        seen.status(name).vitals.fitness.is_checking = true;
+        let (term, target) = (Term(4), Some(node(name)));
+        seen.state.authority.switchover =
+            Some(quorate_core::authority::Switchover { term, target, to_follower: false });
+        assert_eq!(checking_successor(&seen.view_of("a")).is_some(), is_awaited);
+        seen.cannot_check(name, "old");
+    }
+    assert_eq!(seen.eligible(), [node("b")]);
+    assert_eq!(admit(&seen.view_of("b"), Duration::ZERO), Admission::Serve);
+    seen.has("a", newer_icu());
+    assert_eq!(seen.eligible(), [], "the equal host has changed since it wrote");
 }

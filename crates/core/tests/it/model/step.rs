@@ -86,6 +86,8 @@ fn decision(world: &World, flaw: Flaw, i: usize) -> Decision {
         lease_lost: false,
         stuck: None,
         drained: false,
+        marker_error: None,
+        stays_writer: false,
         admission: quorate_core::admission::Admission::Serve,
     });
     let view = NodeView {

@@ -11,6 +11,7 @@ mod drain;
 pub mod drill;
 mod exposition;
 pub mod hand_back;
+pub mod hidden_values;
 mod host_load;
 pub mod host_needs;
 pub mod join;

@@ -31,6 +31,7 @@ use crate::drill::faults::Faults;
 use crate::link_port::{LinkDial, Served};
 use crate::lock::{self, Lock};
 use crate::page::guard::Guard;
+use crate::page::redaction::{StateSource, redacted};
 use crate::peers::{self, Admission};
 use crate::probes::Probes;
 use crate::supervision::{self, Deaths};
@@ -291,6 +292,8 @@ async fn listen(
     let ports = &config.file.listen;
     let links = served.node.parts.links.listen(&ports.link.to_string()).await?;
     let api = served.api.clone();
+    let node = Arc::clone(&served.node);
+    let state: StateSource = Arc::new(move || node.parts.consensus.state());
     tasks.spawn(links.serve(move |arrival| link_port::serve_arrival(&served, arrival)));
 
     let token = std::fs::read_to_string(config.admin_token_file())
@@ -300,8 +303,11 @@ async fn listen(
     let web = Web::new(web, ports.web_tls, web_tls)?;
     let guard = Guard::new(config.file.name, token.trim());
     let names = ports.web_names.iter().chain([&config.file.advertise]).cloned().collect();
-    let guarded = page::guarded(api.clone(), guard, ports.web_tls, names);
-    let guarded = guarded.merge(probes.routes()).into_make_service_with_connect_info::<Caller>();
+    let guarded =
+        page::guarded(redacted(api.clone(), Arc::clone(&state)), guard, ports.web_tls, names);
+    let guarded = guarded
+        .merge(redacted(probes.routes(), state))
+        .into_make_service_with_connect_info::<Caller>();
     tasks.spawn(async move {
         if let Err(e) = axum::serve(web, guarded).await {
             tracing::error!(error = %e, "the web port closed");

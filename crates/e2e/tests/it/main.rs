@@ -41,6 +41,7 @@ mod gateway;
 mod half_dead;
 mod hangs;
 mod hardening;
+mod hidden_values;
 mod host_names;
 mod host_work;
 mod joining;

@@ -14,7 +14,7 @@ use quorate_core::document::{Document, Tier};
 use quorate_core::gateway::Gateway;
 use quorate_core::state::{DocumentVersion, NodeKind};
 use quorate_core::visible;
-use quorate_server::text_file;
+use quorate_server::{hidden_values, text_file};
 use serde_json::json;
 
 use super::api_client::{self, Failure};
@@ -93,6 +93,9 @@ pub(crate) async fn config(global: &Global, command: ConfigCommand) -> Result<()
         ConfigCommand::History => history(global).await,
         ConfigCommand::Rollback { version } => {
             let old = find(global, version).await?;
+            if hidden_values::has_any(&old.document) {
+                return Err(Failure::Refused(HIDDEN_VERSION.to_owned()).into());
+            }
             change(global, false, |_| to_toml(&old.document)).await.map(drop)
         }
     }
@@ -101,6 +104,9 @@ pub(crate) async fn config(global: &Global, command: ConfigCommand) -> Result<()
 /// A failed command in a pipe gives an empty document, which would remove all access rules.
 const EMPTY: &str = "the cluster document is empty, so Quorate changed nothing. A cluster \
                      document with only a comment resets all settings";
+/// Such a rollback would keep the current values, and report success.
+const HIDDEN_VERSION: &str = "that version has hidden values, so Quorate changed nothing. Run the \
+                              command on a node, or pass the node's --admin-token";
 /// Most names in the note about settings that a document resets.
 const RESET_NAMES_MAX: usize = 20;
 /// Versions requested at once: all stored versions may be too large for one answer.
@@ -270,7 +276,11 @@ async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool
         document.gateway.consistency = now.document.gateway.consistency.when_left_out();
     }
     document.gateway.pool.keep_choice_of(&now.document.gateway.pool);
-    let problems = document.validate();
+    let mut problems = hidden_values::restore(&mut document, &now.document);
+    // Without the admin token, only the node knows all values.
+    if !hidden_values::has_any(&document) {
+        problems.extend(document.validate());
+    }
     if !problems.is_empty() {
         let list: Vec<String> = problems.iter().map(ToString::to_string).collect();
         return Err(Failure::Refused(list.join("\n")).into());

@@ -1,5 +1,6 @@
 //! Access control for the web port. Reading needs nothing. An action needs the node's admin token,
-//! in the request's `Authorization` header or in an earlier login.
+//! in the request's `Authorization` header or in an earlier login. So do the values that
+//! [can hold secrets](super::redaction).
 //!
 //! Browsers send the login's cookie even with requests that a foreign page makes (cross-site
 //! request forgery). So a request with only a cookie must come from this node's own pages.
@@ -34,20 +35,26 @@ pub(crate) struct Guard {
     /// The end of each login, by the value of its cookie.
     logins: Mutex<BTreeMap<Hash, Instant>>,
     /// Wrong tokens by the client's address.
-    wrong: Mutex<BTreeMap<IpAddr, Wrong>>,
+    wrong: WrongTokens,
+    /// The same in reads. They count apart, so that a proxy's own token in them blocks no action.
+    wrong_in_reads: WrongTokens,
 }
+
+type WrongTokens = Mutex<BTreeMap<IpAddr, Wrong>>;
 
 /// Checks a request's login again, because a live page can outlast it.
 #[derive(Clone)]
 pub(crate) struct LoginCheck {
     guard: Arc<Guard>,
     login: Option<String>,
+    has_token: bool,
 }
 
 impl LoginCheck {
     /// The request's permission now.
     pub(crate) fn viewer(&self) -> Viewer {
         match &self.login {
+            _ if self.has_token => Viewer::Operator,
             Some(login) if self.guard.is_logged_in(login, Instant::now()) => Viewer::Operator,
             Some(_) | None => Viewer::Reader,
         }
@@ -89,7 +96,13 @@ impl Guard {
     /// Controls access to this node's port with this token.
     pub(crate) fn new(me: NodeId, token: &str) -> Arc<Self> {
         let token = hash(token);
-        Arc::new(Self { token, me, logins: Mutex::default(), wrong: Mutex::default() })
+        Arc::new(Self {
+            token,
+            me,
+            logins: Mutex::default(),
+            wrong: Mutex::default(),
+            wrong_in_reads: Mutex::default(),
+        })
     }
 
     /// The node.
@@ -99,9 +112,8 @@ impl Guard {
 
     /// Determines a request's permission from its bearer token or its login.
     pub(crate) fn access(&self, headers: &HeaderMap, from: Option<IpAddr>, now: Instant) -> Access {
-        let bearer = headers.get(header::AUTHORIZATION).and_then(|v| v.to_str().ok());
-        if let Some(bearer) = bearer.and_then(|v| v.strip_prefix("Bearer ")) {
-            return match self.check_token(bearer, from, now) {
+        if let Some(bearer) = bearer(headers) {
+            return match self.check_token(bearer, &self.wrong, from, now) {
                 Ok(()) => Access::Act,
                 Err(Denied::WrongToken) => Access::WrongToken,
                 Err(Denied::TooManyWrong) => Access::TooManyWrong,
@@ -136,7 +148,7 @@ impl Guard {
         encrypted: bool,
         now: Instant,
     ) -> Result<String, Denied> {
-        self.check_token(token.trim(), from, now)?;
+        self.check_token(token.trim(), &self.wrong, from, now)?;
         let Ok(login) = random_hex(16) else { return Err(Denied::TooManyWrong) };
         let mut logins = lock(&self.logins);
         logins.retain(|_, until| *until > now);
@@ -178,8 +190,14 @@ impl Guard {
     }
 
     /// Compares with the admin token, and counts wrong tokens by address.
-    fn check_token(&self, given: &str, from: Option<IpAddr>, now: Instant) -> Result<(), Denied> {
-        let mut wrong = lock(&self.wrong);
+    fn check_token(
+        &self,
+        given: &str,
+        wrong: &WrongTokens,
+        from: Option<IpAddr>,
+        now: Instant,
+    ) -> Result<(), Denied> {
+        let mut wrong = lock(wrong);
         wrong.retain(|_, w| now.duration_since(w.since) < WRONG_WITHIN);
         if from.is_some_and(|from| wrong.get(&from).is_some_and(|w| w.times >= WRONG_MAX)) {
             return Err(Denied::TooManyWrong);
@@ -197,6 +215,10 @@ impl Guard {
         }
         Err(Denied::WrongToken)
     }
+}
+
+fn bearer(headers: &HeaderMap) -> Option<&str> {
+    headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")
 }
 
 fn hash(secret: &str) -> Hash {
@@ -234,9 +256,12 @@ pub(crate) async fn check(guard: Arc<Guard>, mut request: Request, next: Next) -
     let login = path == LOGIN || path == LOGOUT;
     // The routes of consumers check their stream's access token themselves.
     if reads || path.starts_with(CONSUMER_PATH) || (login && is_from_own_page(headers)) {
-        let viewer = guard.viewer(headers, now);
+        let token = bearer(headers).filter(|_| !path.starts_with(CONSUMER_PATH));
+        let has_token =
+            token.is_some_and(|it| guard.check_token(it, &guard.wrong_in_reads, from, now).is_ok());
+        let viewer = if has_token { Viewer::Operator } else { guard.viewer(headers, now) };
         let login = guard.login_of(headers);
-        request.extensions_mut().insert(LoginCheck { guard, login });
+        request.extensions_mut().insert(LoginCheck { guard, login, has_token });
         request.extensions_mut().insert(viewer);
         return next.run(request).await;
     }

@@ -24,6 +24,7 @@ pub(crate) mod limits;
 mod live;
 mod login;
 pub(crate) mod picture;
+pub(crate) mod redaction;
 mod summary;
 pub(crate) mod trend;
 mod unlogged;

@@ -154,6 +154,9 @@ pub(super) fn host_of(address: &str) -> &str {
 fn read_document(path: &Path, new: Document) -> Result<Document> {
     let text = text_file::read(path)?;
     let mut document = text_file::document(&text)?;
+    if let Some(problem) = crate::hidden_values::restore(&mut document, &new).pop() {
+        return Err(problem.into());
+    }
     let given = toml::from_str::<Value>(&text)?;
     if given.pointer("/gateway/consistency").is_none() {
         document.gateway.consistency = new.gateway.consistency;

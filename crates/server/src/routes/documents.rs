@@ -16,9 +16,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::context::{Api, Reply, Routes, propose};
-use crate::settings_check;
 use crate::web::extract::read;
 use crate::web::problem::{Problem, refused};
+use crate::{hidden_values, settings_check};
 
 /// How often a change of the document is tried if other changes come first.
 const FORGET_TRIES: usize = 5;
@@ -84,6 +84,7 @@ async fn set_document(api: Api, ask: DocumentRequest) -> Reply<SetDocument> {
     let mut notes = forget_departed(&state, &mut document);
     let stored = state.documents.iter().rev().map(|version| &version.document.gateway);
     let mut problems = document.gateway.restore_secrets(stored);
+    problems.extend(hidden_values::restore(&mut document, &state.document()));
     problems.extend(document.validate());
     problems.extend(unknown_nodes(&state, &document));
     if !problems.is_empty() {

@@ -32,7 +32,7 @@ pub struct Ask {
     pub path: String,
     /// JSON body of a POST.
     pub body: Option<Value>,
-    /// Admin token, needed only for POST requests to a web port.
+    /// Admin token, which a web port needs for POST requests and to show sensitive values.
     pub token: Option<String>,
 }
 

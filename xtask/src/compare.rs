@@ -1,8 +1,13 @@
-//! `cargo xtask compare`: provides the programs for the random comparison with PostgreSQL.
+//! `cargo xtask compare` and `calm-day`: provide the programs for the comparisons with PostgreSQL.
 
 use anyhow::{Context, Result};
 
 use crate::setup::{build, other_version, postgis, postgresql, run};
+
+/// Runs `quorate-compare calm-day`.
+pub fn calm_day(args: &[String]) -> Result<()> {
+    compare(&[&["calm-day".to_owned()], args].concat())
+}
 
 /// Runs `quorate-compare`. Builds Quorate, unless `--bin` or `QUORATE_BIN` names a program.
 pub fn compare(args: &[String]) -> Result<()> {

@@ -94,6 +94,14 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
+    /// Run clients and a DBA's chores on a cluster and on plain PostgreSQL, and check that the
+    /// cluster does no worse.
+    #[command(disable_help_flag = true)]
+    CalmDay {
+        /// Arguments such as `--minutes 20 --take-over --postgres 18`; `--help` lists them.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        args: Vec<String>,
+    },
     /// Check formatting, lints, licences and the project's own rules. Changes nothing.
     Check,
     /// Run a benchmark with real processes: failover, suspicion, gateway, reads, stack, size,
@@ -122,6 +130,7 @@ fn main() -> Result<()> {
         Command::Sim { args } => run::sim(&args),
         Command::Attack { args } => run::attack(&args),
         Command::Compare { args } => compare::compare(&args),
+        Command::CalmDay { args } => compare::calm_day(&args),
         Command::Check => check::check(),
         Command::Bench { args } => run::bench(&args),
     }

@@ -72,6 +72,9 @@ pub fn bench(args: &[String]) -> Result<()> {
 pub fn attack(args: &[String]) -> Result<()> {
     postgresql()?;
     fault_programs()?;
+    if args.iter().any(|arg| arg == "--lived-in") {
+        postgis()?;
+    }
     if args.iter().any(|arg| arg.starts_with("--with-drivers")) {
         attack_drivers::install()?;
     }

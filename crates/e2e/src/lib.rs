@@ -17,6 +17,7 @@
 pub mod attack;
 pub mod binary;
 pub mod cable;
+pub mod calm_day;
 pub mod check;
 pub mod cluster;
 pub mod compare;

@@ -60,6 +60,13 @@ impl PlainServer {
         Ok(server)
     }
 
+    /// Lets it run until somebody else stops it, as a take-over does. Returns its data directory.
+    pub fn leave_running(mut self) -> PathBuf {
+        let data = self.dir.join("data");
+        std::thread::spawn(move || self.postmaster.wait());
+        data
+    }
+
     /// The directory of its socket.
     pub fn socket_dir(&self) -> &Path {
         &self.dir
@@ -97,7 +104,9 @@ fn data_in(dir: &Path) -> Result<PathBuf> {
 
 impl Drop for PlainServer {
     fn drop(&mut self) {
-        let _ = kill_process(Pid::from_child(&self.postmaster), Signal::QUIT);
+        if matches!(self.postmaster.try_wait(), Ok(None)) {
+            let _ = kill_process(Pid::from_child(&self.postmaster), Signal::QUIT);
+        }
         let _ = self.postmaster.wait();
     }
 }

@@ -35,6 +35,20 @@ pub struct Status {
     pub authority: Authority,
     /// Each node's report about itself.
     pub nodes: BTreeMap<String, Heard>,
+    /// The standbys, as candidates for the next promotion.
+    pub candidates: Vec<Candidate>,
+}
+
+/// Whether a standby can take over.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct Candidate {
+    /// The standby.
+    pub node: String,
+    /// Whether it can.
+    pub eligible: bool,
+    /// The reason.
+    pub because: String,
 }
 
 /// Rule id and sentence.
@@ -146,6 +160,11 @@ impl Status {
     pub fn serving(&self) -> Option<&str> {
         let writer = self.writer.as_deref().filter(|_| self.phase == "serving")?;
         self.word(writer)?.writer.as_ref().filter(|w| w.serving).map(|_| writer)
+    }
+
+    /// The nodes of which `quorate status` says "can take over".
+    pub fn successors(&self) -> Vec<String> {
+        self.candidates.iter().filter(|it| it.eligible).map(|it| it.node.clone()).collect()
     }
 
     /// Whether a writer's lease runs.

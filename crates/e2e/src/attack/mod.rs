@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 
 use crate::cluster::{FileSystem, Node};
+use crate::lived_in::{self, LivedIn};
 use crate::random::Random;
 use crate::slowness::Slowness;
 use crate::{Builder, Cluster, limits};
@@ -64,6 +65,8 @@ pub struct Attack {
     pub with_features: bool,
     /// Whether a batch job rewrites a table that exceeds the buffers.
     pub with_data: bool,
+    /// Whether the workloads' database is a lived-in one.
+    pub lived_in: bool,
     /// Whether each round draws lasting round trips and flush times.
     pub with_slowness: bool,
     /// Real drivers that write beside the workloads.
@@ -90,6 +93,8 @@ impl Shape {
 
 /// Rounds on one cluster.
 const ROUNDS: usize = 3;
+/// Tenants of a lived-in database.
+const TENANTS: u32 = 20;
 
 impl Attack {
     /// Runs rounds until the time is over or `stop` is set.
@@ -111,6 +116,10 @@ impl Attack {
                 let new = cluster.insert(self.cluster(shape, number / ROUNDS)?);
                 if self.with_data {
                     data::configure(new)?;
+                }
+                if self.lived_in {
+                    lived_in::configure(new)?;
+                    LivedIn::new(TENANTS).create(new.node("n1")?.gateway(), new.login())?;
                 }
                 for (setting, value) in &self.settings {
                     new.command_until_done("n1", &["config", "set", setting, value])?;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use anyhow::{Context, Result, bail};
 
 use super::speed::Throttle;
-use super::{Cluster, FileSystem, Node, namespaces, template};
+use super::{Cluster, FileSystem, LogValve, Node, namespaces, template};
 use crate::binary::{Binary, Ports};
 use crate::cable::Cable;
 use crate::name_server::{self, Answers};
@@ -28,6 +28,7 @@ pub struct Builder {
     /// Data nodes that join only with [`Cluster::join`].
     later: usize,
     without_cables: bool,
+    piped_logs: bool,
     namespaces: bool,
     reads_on_replicas: bool,
     binary: Option<Binary>,
@@ -93,6 +94,13 @@ impl Builder {
     #[must_use]
     pub fn without_cables(mut self) -> Self {
         self.without_cables = true;
+        self
+    }
+
+    /// Lets each node log through a pipe, which [`Node::log_valve`] can block.
+    #[must_use]
+    pub fn piped_logs(mut self) -> Self {
+        self.piped_logs = true;
         self
     }
 
@@ -289,9 +297,11 @@ impl Builder {
             .map(|((name, witness), number)| {
                 let namespace = self.namespaces.then(|| namespaces::create(dir, &name, number));
                 let env = self.env.iter().filter(|(node, ..)| *node == name);
+                let log = dir.join(format!("{name}.log"));
                 Ok(Node {
                     dir: dir.join(&name),
-                    log: dir.join(format!("{name}.log")),
+                    valve: self.piped_logs.then(|| LogValve::before(&log)).transpose()?,
+                    log,
                     witness,
                     ports: Ports { link: free_port()?, gateway: free_port()?, web: free_port()? },
                     namespace: namespace.transpose()?,

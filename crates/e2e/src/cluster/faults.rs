@@ -108,7 +108,8 @@ impl Cluster {
         let binary = self.binary.within(self.node(name)?.namespace.as_ref());
         let node = self.node_mut(name)?;
         anyhow::ensure!(node.child.is_none(), "{name} runs already");
-        node.child = Some(binary.run(&node.dir, &node.log, &node.env)?);
+        let log = node.valve.as_ref().map_or(&node.log, |valve| &valve.path);
+        node.child = Some(binary.run(&node.dir, log, &node.env)?);
         Ok(())
     }
 

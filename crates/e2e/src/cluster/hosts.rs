@@ -104,7 +104,12 @@ impl Cluster {
 
     /// Runs that command, and starts the node. Returns the command's output.
     pub fn take_over(&mut self, name: &str, data: &Path) -> Result<String> {
-        let output = self.take_over_command(name, data)?.output()?;
+        self.take_over_with(name, data, &[])
+    }
+
+    /// The same with further options of the command.
+    pub fn take_over_with(&mut self, name: &str, data: &Path, options: &[&str]) -> Result<String> {
+        let output = self.take_over_command(name, data)?.args(options).output()?;
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         anyhow::ensure!(output.status.success(), "{said}");
         self.node_mut(name)?.taken_over = Some(data.to_owned());

@@ -21,6 +21,7 @@ mod faults;
 mod guests;
 mod hosts;
 mod images;
+mod log_pipe;
 mod look;
 mod namespaces;
 mod packets;
@@ -31,6 +32,7 @@ mod template;
 
 pub use build::{Builder, free_port};
 pub use images::FileSystem;
+pub use log_pipe::LogValve;
 pub use look::Watcher;
 pub use starvation::Starvation;
 
@@ -62,6 +64,7 @@ pub struct Node {
     name: String,
     dir: PathBuf,
     log: PathBuf,
+    valve: Option<LogValve>,
     witness: bool,
     ports: Ports,
     namespace: Option<Namespace>,

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use crate::Cluster;
 use crate::wire::{Address, Session};
 use crate::workload::Login;
 
@@ -135,12 +136,22 @@ impl fmt::Display for Contents {
     }
 }
 
+/// Restarts a cluster with [`SETTINGS`].
+pub fn configure(cluster: &Cluster) -> Result<()> {
+    for (name, value) in SETTINGS {
+        cluster
+            .command_until_done("n1", &["config", "set", &format!("postgresql.{name}"), value])?;
+    }
+    cluster.command_until_done("n1", &["restart", "--rolling"])?;
+    cluster.wait_healthy().map(drop)
+}
+
 /// The name of a tenant's role and schema. Numbers begin at 1.
 pub fn tenant(number: u32) -> String {
     format!("tenant_{number}")
 }
 
-fn tenant_schema(name: &str) -> String {
+pub(crate) fn tenant_schema(name: &str) -> String {
     include_str!("tenant.sql").replace(":tenant", name)
 }
 

@@ -100,6 +100,7 @@ fn attack_on_real_disks(nemeses: &[Nemesis], seconds: u64, without_fsync: bool) 
         with_features: false,
         drivers: Vec::new(),
         with_data: false,
+        lived_in: false,
         with_slowness: false,
     };
     attack.run(&AtomicBool::new(false))

@@ -16,6 +16,7 @@ mod background_jobs;
 mod backup_stores;
 mod backups;
 mod ca;
+mod calm_day;
 mod carried;
 mod cascade;
 mod certificates;

@@ -49,6 +49,10 @@ struct Options {
     /// Also run a batch job on a table of four times the buffers, and check it after each round.
     #[arg(long)]
     with_data: bool,
+    /// Run the workloads in the lived-in database, with all its parts.
+    // Its prepared transaction would keep the features' logical slots from being created.
+    #[arg(long, conflicts_with = "with_features")]
+    lived_in: bool,
     /// Give each round lasting round trips up to 300 ms and flushes up to 1 s, and require a
     /// failover under them.
     #[arg(long, conflicts_with = "without_fsync")]
@@ -125,6 +129,7 @@ fn attack(options: &Options) -> Result<Attack> {
         settings: options.set.clone(),
         with_features: options.with_features,
         with_data: options.with_data,
+        lived_in: options.lived_in,
         with_slowness: options.with_slowness,
         drivers: match options.with_drivers.as_deref() {
             None => Vec::new(),

@@ -10,10 +10,14 @@ use quorate_e2e::binary::Binary;
 use quorate_e2e::compare::{Comparison, DIRECTED_CASES, Kind, Mode, PATIENCE, Rig, SHRINK_TIME};
 use quorate_e2e::postgres;
 
+mod calm_day;
+
 /// Sends random messages through gateways, and checks the answers with and without faults.
 #[derive(Debug, Parser)]
-#[command(name = "quorate-compare")]
+#[command(name = "quorate-compare", args_conflicts_with_subcommands = true)]
 struct Options {
+    #[command(subcommand)]
+    command: Option<Command>,
     /// Duration in minutes, which the random modes share equally.
     #[arg(long, default_value = "2", value_parser = minutes)]
     minutes: Duration,
@@ -59,8 +63,17 @@ struct Options {
     patience: u64,
 }
 
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Run clients and a DBA's chores on a cluster and on plain PostgreSQL, and compare the two.
+    CalmDay(calm_day::Options),
+}
+
 fn main() -> Result<ExitCode> {
     let options = Options::parse();
+    if let Some(Command::CalmDay(options)) = options.command {
+        return calm_day::run(options);
+    }
     let all = vec![Mode::Answers, Mode::Reach, Mode::Faults, Mode::Continuity];
     let mut modes = options.mode.map_or(all, |mode| vec![mode]);
     modes.retain(|mode| *mode != Mode::Continuity || !options.keep_connections);

@@ -32,12 +32,18 @@ pub(crate) const LINE_PREFIX: &str = "%m %e [%p] %b %q%u@%d %a ";
 /// SQLSTATEs, and cause false alarms.
 const MARKS: [&[u8; MARK_LEN]; 2] = [b" 01000 [", b" 57P01 ["];
 const MARK_LEN: usize = 8;
+/// The end of the time in `%m`, before the name of its zone. Each `0` stands for a digit.
+const SECONDS: &[u8] = b":00.000 ";
+/// Most bytes of `%m`: PostgreSQL's `FORMATTED_TS_LEN`.
+const TIME_LEN_MAX: usize = 128;
+/// Bytes of earlier reads that a search needs.
+const KEPT: usize = TIME_LEN_MAX + MARK_LEN - 1;
 
 /// The reading end of the pipe.
 #[derive(Debug)]
 pub(crate) struct LogPipe {
     pipe: OwnedFd,
-    /// The last [`MARK_LEN`] - 1 bytes that were read, and room for all that the pipe can hold.
+    /// The last [`KEPT`] bytes that were read, and room for all that the pipe can hold.
     buffer: Mutex<Box<[u8]>>,
     /// Bytes may have left the pipe without being searched yet.
     is_reading: AtomicBool,
@@ -66,7 +72,7 @@ impl LogPipe {
         fcntl_setfl(&pipe, OFlags::NONBLOCK)?;
         // The system may allow less.
         let _ = fcntl_setpipe_size(&pipe, LOG_PIPE_BYTES);
-        let buffer = vec![0; MARK_LEN - 1 + fcntl_getpipe_size(&pipe)?];
+        let buffer = vec![0; KEPT + fcntl_getpipe_size(&pipe)?];
         let log = Self {
             pipe,
             buffer: Mutex::new(buffer.into()),
@@ -91,21 +97,20 @@ impl LogPipe {
     #[cold]
     pub(crate) fn drain(&self) -> bool {
         let mut buffer = self.buffer.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = MARK_LEN - 1;
         self.is_reading.store(true, Ordering::SeqCst);
-        let read = rustix::io::retry_on_intr(|| rustix::io::read(&self.pipe, &mut buffer[kept..]));
+        let read = rustix::io::retry_on_intr(|| rustix::io::read(&self.pipe, &mut buffer[KEPT..]));
         let len = read.unwrap_or(0);
         // In a full pipe, other processes' lines can cut a long message anywhere, even in its mark.
         // The kernel fills at least half of a pipe's pages on average.
-        let may_be_torn = len >= buffer.len() / 4;
+        let may_be_torn = len >= (buffer.len() - KEPT) / 4;
         let has_failed = read.is_err_and(|error| error != Errno::AGAIN);
-        if may_be_torn || has_failed || has_mark(&buffer[..kept + len]) {
+        if may_be_torn || has_failed || has_mark(&buffer[..KEPT + len]) {
             self.alarms.fetch_add(1, Ordering::SeqCst);
         }
         self.is_reading.store(false, Ordering::SeqCst);
-        self.crashes.search(&buffer[kept..kept + len]);
-        self.writer.append(&buffer[kept..kept + len]);
-        buffer.copy_within(len..len + kept, 0);
+        self.crashes.search(&buffer[KEPT..KEPT + len]);
+        self.writer.append(&buffer[KEPT..KEPT + len]);
+        buffer.copy_within(len..len + KEPT, 0);
         read != Ok(0)
     }
 
@@ -126,7 +131,20 @@ impl AsFd for LogPipe {
 /// A mark counts anywhere, because a line may begin in the middle of another process's line.
 fn has_mark(bytes: &[u8]) -> bool {
     let is_mark = |part: &[u8]| MARKS.iter().any(|mark| part == *mark);
-    bytes.windows(MARK_LEN).any(|part| part[MARK_LEN - 1] == b'[' && is_mark(part))
+    bytes.windows(KEPT + 1).any(|part| {
+        let (before, mark) = part.split_at(TIME_LEN_MAX);
+        mark[MARK_LEN - 1] == b'[' && is_mark(mark) && ends_with_time(before)
+    })
+}
+
+/// Whether a time precedes a mark, without the `[pid] ` of a prefix in between. Otherwise the mark is
+/// part of a message, which may quote a client's text.
+fn ends_with_time(bytes: &[u8]) -> bool {
+    let fits =
+        |(byte, wanted): (&u8, &u8)| byte == wanted || *wanted == b'0' && byte.is_ascii_digit();
+    let time = bytes.windows(SECONDS.len()).rposition(|part| part.iter().zip(SECONDS).all(fits));
+    let ends_pid = |part: &[u8]| matches!(part, [b'0'..=b'9', b']', b' ']);
+    time.is_some_and(|at| !bytes[at..].windows(3).any(ends_pid))
 }
 
 #[cfg(test)]
@@ -167,6 +185,31 @@ mod tests {
             input.write_all(WARNING).unwrap();
             assert_eq!(alarms(&log), written);
         }
+    }
+
+    #[test]
+    fn a_mark_in_a_clients_text_is_no_alarm() {
+        let (log, input) = LogPipe::new().unwrap();
+        let mut input = File::from(input);
+        let error = b"12:00:00.000 UTC 22P02 [7] client backend ERROR:  zip 01000 [x]\n\t 57P01 [";
+        input.write_all(error).unwrap();
+        assert_eq!(alarms(&log), 0);
+        for (count, zone) in (1..).zip(["UTC", "+0545", "A B", ""]) {
+            write!(input, "2027-01-02 12:00:59.987 {zone} 01000 [7] client").unwrap();
+            assert_eq!(alarms(&log), count, "{zone}");
+        }
+    }
+
+    #[test]
+    fn a_blocked_file_holds_neither_the_server_nor_alarms() {
+        let (log, input) = LogPipe::start(None).unwrap();
+        let (_unread, file) = rustix::pipe::pipe().unwrap();
+        log.writer.write_to(file.into());
+        let mut input = File::from(input);
+        input.write_all(&vec![b'x'; 3 * crate::limits::LOG_QUEUE_BYTES_MAX]).unwrap();
+        let before = alarms(&log);
+        input.write_all(WARNING).unwrap();
+        assert_eq!(alarms(&log), before + 1);
     }
 
     #[test]

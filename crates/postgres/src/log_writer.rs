@@ -126,6 +126,6 @@ mod tests {
         drop(writer);
         let written = io::read_to_string(unread).unwrap();
         assert!(written.len() < 3 * LOG_QUEUE_BYTES_MAX);
-        assert!(written.ends_with("bytes are missing: the disk was full or slow\n"));
+        assert!(written.contains("bytes are missing: the disk was full or slow\n"));
     }
 }

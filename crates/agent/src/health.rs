@@ -154,9 +154,12 @@ impl Health {
         self.look(|t, _| t.log_end(of))
     }
 
-    /// The last status that a node reported.
+    /// The last status that a node reported, this node included.
     pub fn status_of(&self, node: NodeId) -> Option<NodeStatus> {
-        self.look(|t, _| t.status_of(node).cloned())
+        self.look(|t, now| match node == self.me {
+            true => t.beat(now).map(|beat| beat.status),
+            false => t.status_of(node).cloned(),
+        })
     }
 
     /// Whether every lease of a term below `term` is surely over.

@@ -3,14 +3,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_core::limits::{FEEDBACK_SILENCE, LAG_EVERY};
 use quorate_core::replay::{Controller, Goal, ReplayReport, Sample, WalOrigins};
 use quorate_core::state::Change;
 use quorate_core::{Because, NodeId, Term};
 use quorate_link::clock;
+use quorate_replication::Commits;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 use crate::limits::{IDLE_DECIDE_EVERY, PACING_EVENT_EVERY};
 use crate::node::Node;
@@ -18,6 +20,10 @@ use crate::slots::record;
 
 /// Without a scan of the WAL, any session may be its origin.
 const UNKNOWN_ORIGINS: WalOrigins = WalOrigins { all: 1 << 20, small: 1 << 20, bounded: 1 << 20 };
+
+/// Pause between two looks at the processes' transaction IDs: half of the shortest transaction about
+/// which gateways ask for its length alone.
+const TRANSACTIONS_EVERY: Duration = Duration::from_millis(10);
 
 /// The pacing of one term.
 #[derive(Debug, Default)]
@@ -44,10 +50,23 @@ impl Pacing {
         self.report.subscribe()
     }
 
+    /// Notes which process runs which transaction, for as long as writes are paced. The WAL names no
+    /// processes, and a gateway never learns the ID of a simple query's own transaction.
+    async fn sample(self: Arc<Self>, node: Arc<Node>, commits: Arc<Commits>) {
+        let Some(database) = &node.parts.database else { return };
+        while self.report.borrow().pace.is_on()
+            && let Ok(running) = database.admin.transaction_ids().await
+        {
+            commits.note_running(&running);
+            tokio::time::sleep(TRANSACTIONS_EVERY).await;
+        }
+    }
+
     async fn run(self: Arc<Self>, node: Arc<Node>, term: Term) {
         let commits = node.reigning.borrow().as_ref().and_then(|reign| reign.commits.clone());
         let (mut controller, mut looked) = (Controller::default(), clock::now());
         let mut noted = None;
+        let mut sampler = JoinSet::new();
         loop {
             let (state, now) = (node.parts.consensus.state(), clock::now());
             let goal = Goal {
@@ -68,6 +87,13 @@ impl Pacing {
                 noted = Some(now);
                 quorate_tasks::spawn("pacing-event", note(Arc::clone(&node)));
             }
+            if let Some(commits) = commits.as_ref().filter(|_| pace.is_on()) {
+                sampler.try_join_next();
+                if sampler.is_empty() {
+                    let work = Arc::clone(&self).sample(Arc::clone(&node), Arc::clone(commits));
+                    sampler.spawn(quorate_tasks::supervised("pacing-sampler", work));
+                }
+            }
             node.parts.health.idle.pause(LAG_EVERY, IDLE_DECIDE_EVERY).await;
         }
     }
@@ -85,6 +111,7 @@ fn samples(node: &Node, term: Term) -> BTreeMap<NodeId, Sample> {
             applied: at.apply,
             backlog: lags.get(&name)?.bytes,
             is_working: !replay.is_idle(),
+            is_in_conflict: replay.is_in_conflict(),
             is_paused: replay.is_paused(),
         };
         Some((name, sample))

@@ -278,7 +278,8 @@ fn take_in(node: &Arc<Node>, memory: &mut Memory, messages: &mpsc::Sender<Messag
         database.change_settings(|now| *now = settings);
         memory.document = version;
     }
-    let word = state.authority.writer.and_then(|w| parts.health.status_of(w)?.writer);
+    let other_writer = state.authority.writer.filter(|w| *w != parts.me);
+    let word = other_writer.and_then(|w| parts.health.status_of(w)?.writer);
     let word = word.filter(|word| word.term == term);
     let (open, serves) = (word.is_some(), word.is_some_and(|word| word.serving));
     memory.writer_waits = (open && !serves).then(|| memory.writer_waits.unwrap_or_else(clock::now));
@@ -365,6 +366,7 @@ impl Memory {
         let writer_word = state
             .authority
             .writer
+            .filter(|w| *w != node.parts.me)
             .and_then(|w| node.parts.health.status_of(w))
             .and_then(|s| s.writer);
         let word = writer_word.filter(|w| w.term == term);

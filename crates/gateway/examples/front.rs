@@ -116,6 +116,7 @@ fn main() {
         senders,
         ceiling: Arc::default(),
         commits: None,
+        budget: Arc::default(),
     };
     let world = One { local, password, view: Arc::new(view), changes: watch::Sender::new(0) };
     let listener = std::net::TcpListener::bind(format!("127.0.0.1:{port}")).unwrap();

@@ -10,6 +10,7 @@
 //! Invariant (R12): a response leaves its server's node only if the [`Gate`] lets it, asked *after*
 //! PostgreSQL produced the response.
 
+mod budget;
 mod catalog;
 mod client;
 mod console;
@@ -38,6 +39,7 @@ mod transaction;
 mod worker;
 mod world;
 
+pub use budget::Budget;
 pub use error::Error;
 pub use listener::gateway::{Door, Gateway};
 pub use listener::meter::Meter;

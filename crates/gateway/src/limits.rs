@@ -237,8 +237,8 @@ pub const ACCOUNT_KEPT_MS: u64 = 600_000;
 /// With more accounts than this, unused ones are forgotten at once.
 pub const ACCOUNTS_KEPT: usize = 1_000;
 
-/// After a server rejected a connection for good, no spare ones are opened for this many
-/// milliseconds: the database may be gone, or not yet on a replica.
+/// After a server was full, or rejected a connection for good, no spare ones are opened for this many
+/// milliseconds. The database may be gone, or not yet on a replica.
 pub const FILL_AGAIN_MS: u64 = 60_000;
 
 /// Combinations of login settings that an account remembers.
@@ -264,6 +264,21 @@ pub const FINISH_WAIT: Duration = Duration::from_secs(5);
 
 /// Connections that a thread opens to one server at a time.
 pub const DIALS_MAX: usize = 8;
+
+/// Those of them that may be spare ones, so that clients' connections do not queue behind these.
+pub const SPARE_DIALS_MAX: usize = 2;
+
+/// After this time of a login, its client also takes any connection that becomes free.
+pub const LOGIN_SLOW: Duration = Duration::from_millis(200);
+
+/// After this time, a login most likely waits for a lock, and nothing else waits for it.
+pub const LOGIN_BLOCKED: Duration = Duration::from_secs(2);
+
+/// Time from which the failed lookup of a role has waited for something, and is worth repeating.
+pub const LOOKUP_SLOW_MS: u64 = 500;
+
+/// How long a pooled connection waits for a lock with a query that can be made up for later.
+pub const BRIEF_LOCK_WAIT_MS: u64 = 20;
 
 /// First pause before an unreachable server is tried again; it doubles.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(5);

@@ -11,8 +11,10 @@ use quorate_core::replay::Pace;
 use quorate_core::{Lsn, NodeId, Term};
 use quorate_replication::gate::{Clock, CommitWatch, Gate};
 use quorate_replication::{Ceiling, Commits};
+use quorate_wire::backend::Report;
 use tokio::sync::{Semaphore, watch};
 
+use crate::budget::{Admission, Budget};
 use crate::stream::{BoxFuture, BoxStream};
 
 /// The cluster as a gateway sees it.
@@ -226,6 +228,22 @@ pub struct Local {
     pub ceiling: Arc<Ceiling>,
     /// The server's commits while it is the writer.
     pub commits: Option<Arc<Commits>>,
+    /// The connections that all gateways have to the server.
+    pub budget: Arc<Budget>,
+}
+
+impl Local {
+    /// Counts a role's new connection against the budget.
+    pub(crate) async fn admit(
+        &self,
+        world: &dyn World,
+        role: &str,
+    ) -> Result<Admission, Box<Report>> {
+        let is_superuser = async {
+            matches!(world.role_here(role.to_owned()).await, Ok(Some(role)) if role.superuser)
+        };
+        self.budget.admit(is_superuser).await
+    }
 }
 
 /// A role's attributes in PostgreSQL.

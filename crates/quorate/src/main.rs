@@ -11,6 +11,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use cli::Cli;
 use quorate_core::visible;
+use quorate_server::log;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -47,18 +48,20 @@ fn main() -> ExitCode {
     let json = cli.global.json;
     let result = runtime.block_on(Box::pin(cli::dispatch(cli)));
     runtime.shutdown_background();
-    match result {
+    let code = match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
             if json {
-                eprintln!("{}", serde_json::json!({ "error": format!("{e:#}") }));
+                log::print(&serde_json::json!({ "error": format!("{e:#}") }).to_string());
             } else {
-                eprintln!("quorate: {}", visible::lines(&format!("{e:#}")));
+                log::print(&format!("quorate: {}", visible::lines(&format!("{e:#}"))));
             }
             let code = e.downcast_ref::<cli::api_client::Failure>().map_or(1, |f| f.exit_code());
             ExitCode::from(code)
         }
-    }
+    };
+    log::flush();
+    code
 }
 
 /// Threads of the async runtime. Heartbeats, the postmaster's supervision and the disk probe have

@@ -1,7 +1,9 @@
 //! The writer's side of fresh reads (R19): follows the commits of one term, grants floors, and finds
 //! out how far the writer shows its commits. [`quorate_core::fresh`] explains the rule.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use quorate_core::fresh::{Ledger, Snapshot};
 use quorate_core::replay::WalOrigins;
@@ -13,6 +15,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::gate::{Clock, Gate, Verdict};
 use crate::{Aggregator, Journal, Level, limits};
+
+/// How long a process's transaction is remembered. Its gateway asks within one round trip.
+const RUNNING_KEPT: Duration = Duration::from_secs(2);
 
 /// What the writer shows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -45,6 +50,8 @@ pub struct Commits {
     changed: Notify,
     /// Wakes [`Commits::confirm`].
     awaited: Notify,
+    /// While writes are paced: when a process was last seen with a transaction ID.
+    running: Mutex<HashMap<(i32, u32), Instant>>,
 }
 
 struct State {
@@ -71,7 +78,16 @@ impl Commits {
         let state = Mutex::new(Some(state));
         let (changed, awaited) = (Notify::new(), Notify::new());
         let journal = Journal::new(term, fork);
-        Arc::new(Self { term, aggregator, lease, journal, state, changed, awaited })
+        Arc::new(Self {
+            term,
+            aggregator,
+            lease,
+            journal,
+            state,
+            changed,
+            awaited,
+            running: Mutex::default(),
+        })
     }
 
     /// The term.
@@ -128,6 +144,28 @@ impl Commits {
     /// The origins of the WAL since the last call. `None` once the scan has ended.
     pub fn take_origins(&self) -> Option<WalOrigins> {
         self.lock().as_mut().map(|state| state.scanner.take_origins())
+    }
+
+    /// Notes that these processes run these transactions now.
+    pub fn note_running(&self, transactions: &[(i32, u32)]) {
+        let now = Instant::now();
+        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        running.retain(|_, seen| now - *seen < RUNNING_KEPT);
+        running.extend(transactions.iter().map(|it| (*it, now)));
+    }
+
+    /// The WAL of transaction `xid`, or else of those that a process was seen to run `within` this
+    /// time. `None` if there were none, or if the scan has ended.
+    pub fn wal_bytes(&self, xid: Option<u32>, pid: i32, within: Duration) -> Option<u64> {
+        let mut xids = Vec::from_iter(xid);
+        if xids.is_empty() {
+            let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+            let own = running.iter().filter(|((of, _), at)| *of == pid && at.elapsed() <= within);
+            xids.extend(own.map(|((_, xid), _)| xid));
+        }
+        let state = self.lock();
+        let scanner = &state.as_ref()?.scanner;
+        xids.into_iter().map(|xid| scanner.bytes_of(xid)).reduce(u64::saturating_add)
     }
 
     /// Asks for snapshots until `visible` has reached this position.

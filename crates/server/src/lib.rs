@@ -17,7 +17,7 @@ pub mod join;
 mod ldap;
 pub mod link_port;
 pub mod lock;
-mod log_lines;
+pub mod log;
 mod markup;
 mod memo;
 pub mod metrics;

@@ -15,7 +15,7 @@ use axum::routing::get;
 use quorate_agent::Node;
 use quorate_core::drain::DrainStage;
 use quorate_core::limits::CUT_OFF_AFTER;
-use quorate_gateway::World;
+use quorate_gateway::{Meter, World};
 use quorate_link::clock;
 use quorate_replication::Verdict;
 
@@ -85,6 +85,7 @@ struct Standby {
 pub(crate) struct Probes {
     node: Arc<Node>,
     world: Arc<Cluster>,
+    gateway: Meter,
     began: Instant,
     /// Whether a probe has seen a writer, so that an early failover does not look like a start.
     knew_writer: AtomicBool,
@@ -93,9 +94,9 @@ pub(crate) struct Probes {
 }
 
 impl Probes {
-    pub(crate) fn new(node: Arc<Node>, world: Arc<Cluster>) -> Arc<Self> {
+    pub(crate) fn new(node: Arc<Node>, world: Arc<Cluster>, gateway: Meter) -> Arc<Self> {
         let (knew_writer, watched) = Default::default();
-        Arc::new(Self { node, world, began: Instant::now(), knew_writer, watched })
+        Arc::new(Self { node, world, gateway, began: Instant::now(), knew_writer, watched })
     }
 
     pub(crate) fn routes(self: Arc<Self>) -> Router {
@@ -120,6 +121,8 @@ impl Probes {
         self.knew_writer.fetch_or(view.writer.is_some(), Ordering::SeqCst);
         let closed = if let Some(why) = &view.cut_off {
             Some(why.to_string())
+        } else if self.gateway.has_silent_thread() {
+            Some("a thread of this node's gateway does not answer".to_owned())
         } else if !state.nodes.contains_key(&parts.me) {
             Some("this node has not received the cluster's state yet, or was removed".to_owned())
         } else if view.follows.is_some() {

@@ -46,14 +46,14 @@ const SESSIONS_MAX: usize = 10_000;
 
 /// `quorate run`.
 pub async fn run(dir: &Path) -> Result<()> {
-    start_log();
+    crate::log::start()?;
     run_node(dir, None).await
 }
 
 /// `quorate start`.
 pub async fn start(options: &peers::Options, origin: Option<peers::Origin<'_>>) -> Result<()> {
     peers::supervise_if_first().await?;
-    start_log();
+    crate::log::start()?;
     let admission = peers::prepare(options, origin).await?;
     run_node(&options.dir, Some(admission)).await
 }
@@ -72,12 +72,12 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     let forming = admission.as_ref().map(|a| a.forming.watch(&node));
     crate::drain::resume(&node);
     let world = Cluster::follow(&node, forming);
-    let probes = Probes::new(Arc::clone(&node), Arc::clone(&world));
     let [tls, web_tls] = [(); 2].map(|()| Arc::new(TlsSource::new(None)));
     let tls_findings = crate::tls::set_certificates(&config, &node, &tls, &web_tls)?;
     let (ports, _socket_files) = crate::ports::open(&config)?;
     let gateway = Gateway::start(Arc::clone(&world) as _, tls, ports);
     let gateway = gateway.map_err(|e| with_hint(&e, e.hint()))?;
+    let probes = Probes::new(Arc::clone(&node), Arc::clone(&world), gateway.meter());
     let subsystems = crate::subsystems::start(&node, &config, &web_tls);
     let faults = Faults::new(Arc::clone(&node), gateway.door());
     let conductor = Conductor::new(Arc::clone(&node), faults);
@@ -161,22 +161,6 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     tokio::task::spawn_blocking(move || drop(gateway)).await?;
     let _ = std::fs::remove_file(config.control());
     ended
-}
-
-fn start_log() {
-    let filter = tracing_subscriber::EnvFilter::try_from_env("QUORATE_LOG")
-        .unwrap_or_else(|_| "info,openraft=off,tokio_postgres=error".into());
-    let builder =
-        tracing_subscriber::fmt().with_env_filter(filter).with_writer(crate::log_lines::stderr);
-    let json = std::env::var("QUORATE_LOG_FORMAT").is_ok_and(|f| f == "json");
-    let done = if json {
-        builder.json().try_init()
-    } else {
-        builder.with_ansi(false).with_target(false).try_init()
-    };
-    if let Err(e) = done {
-        eprintln!("quorate: logging is not available: {e}");
-    }
 }
 
 /// Raises the limit of open files as far as allowed. Each client of the gateway needs one, and

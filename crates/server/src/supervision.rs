@@ -29,6 +29,7 @@ impl Deaths {
             let ended = std::thread::Builder::new().spawn(move || {
                 std::thread::sleep(STOP_WAIT);
                 tracing::error!("{}", failure(task));
+                crate::log::flush();
                 std::process::exit(1)
             });
             if ended.is_err() {

@@ -1,12 +1,14 @@
 //! The cluster as this node's gateway sees it: the writer, the replicas, and the fate of
 //! transactions.
 
+mod budget;
 mod fate;
 mod follower;
 mod reach;
 mod replicas;
+mod silent_nodes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -25,8 +27,8 @@ use quorate_core::{Lsn, Moment, NodeId, State, Term};
 use quorate_gateway::nodes::lookups::Lookups;
 use quorate_gateway::nodes::outcome;
 use quorate_gateway::{
-    Bound, BoxStream, Crash, Distance, Fate, Found, Local, Made, Role, Token, Transaction, View,
-    Writer,
+    Bound, BoxStream, Budget, Crash, Distance, Fate, Found, Local, Made, Role, Token, Transaction,
+    View, Writer,
 };
 use quorate_link::{Kind, clock};
 use quorate_replication::Level;
@@ -34,7 +36,6 @@ use sha2::Digest;
 use tokio::sync::{Semaphore, watch};
 
 use crate::ldap::Directories;
-use crate::link_port::PEER_LOST;
 use crate::peers::Forming;
 use reach::Reach;
 
@@ -42,9 +43,6 @@ use reach::Reach;
 const VIEW_EVERY: Duration = Duration::from_millis(100);
 /// The same in an idle cluster. The age of the view counts as lag of its replicas.
 const IDLE_VIEW_EVERY: Duration = Duration::from_millis(250);
-/// Silence after which running reads move to another server, if no part of their result has
-/// arrived. Longer than the silence that stops new reads, because a long read must start again.
-const ANSWER_SILENCE: Duration = Duration::from_secs(3);
 
 /// Pause before a query to the local server is repeated after an error.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
@@ -65,6 +63,7 @@ pub(crate) struct Cluster {
     marks: Mutex<WalEnds>,
     /// Permits for clients' replication connections to the local server.
     senders: Arc<Semaphore>,
+    budget: Arc<Budget>,
     reach: Arc<Reach>,
     lookups: Lookups,
     /// The node's runtime. The gateway's threads have their own.
@@ -92,6 +91,7 @@ impl Cluster {
             changes: watch::Sender::new(0),
             marks: Mutex::default(),
             senders: Arc::new(Semaphore::new(quorate_gateway::limits::REPLICATION_MAX)),
+            budget: budget::start(node),
             reach: Reach::new(Arc::clone(node)),
             runtime: tokio::runtime::Handle::current(),
             forming,
@@ -197,8 +197,8 @@ impl Cluster {
             seeks_quiet: self.writer_seeks_quiet(),
             follows,
             replicas: self.replicas(&state, &document, &peers),
-            silent: Self::silent(&peers),
-            lost: Self::lost(&peers),
+            silent: silent_nodes::silent(&peers),
+            lost: silent_nodes::lost(&peers),
             ends: authority.ends(),
             fork: fate::last_fork(authority),
             last_loss: authority.last_loss(),
@@ -304,21 +304,6 @@ impl Cluster {
         report.term == authority.term && report.lags.iter().any(broken)
     }
 
-    /// Nodes that were silent for so long that their connections are closed. A node that never
-    /// reported is not lost: connections to it may have just begun.
-    fn lost(peers: &BTreeMap<NodeId, Peer>) -> BTreeSet<NodeId> {
-        let now = clock::now();
-        let is_lost = |peer: &Peer| peer.heard.is_some_and(|heard| now.since(heard) >= PEER_LOST);
-        peers.iter().filter(|(_, peer)| is_lost(peer)).map(|(n, _)| *n).collect()
-    }
-
-    /// Nodes that were silent for so long that running reads move to another server.
-    fn silent(peers: &BTreeMap<NodeId, Peer>) -> BTreeSet<NodeId> {
-        let now = clock::now();
-        let silent = peers.iter().filter(|(_, peer)| silence(peer, now) >= ANSWER_SILENCE);
-        silent.map(|(n, _)| *n).collect()
-    }
-
     /// Repeats a query to the local server after errors, while this node stays the writer of this
     /// term. The server may only be busy or have no free connection.
     async fn query_until_replaced<T, E, A>(&self, ask: impl Fn() -> A) -> Option<T>
@@ -384,6 +369,7 @@ impl quorate_gateway::World for Cluster {
             clock: clock::now,
             watch: Some(Arc::new(VisibleCommits::of(&self.node)?)),
             senders: Arc::clone(&self.senders),
+            budget: Arc::clone(&self.budget),
             ceiling: Arc::clone(&database.ceiling),
             commits: self.node.reigning.borrow().as_ref().and_then(|reign| reign.commits.clone()),
         })

@@ -57,6 +57,11 @@ impl CommitScanner {
         self.awaits_replay
     }
 
+    /// The WAL of a recent transaction. That of its subtransactions counts once it has ended.
+    pub fn bytes_of(&self, xid: u32) -> u64 {
+        self.origins.bytes_of(xid).into()
+    }
+
     /// The origins of the WAL since the last call.
     pub fn take_origins(&mut self) -> WalOrigins {
         self.origins.take()

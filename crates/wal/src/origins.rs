@@ -2,7 +2,7 @@
 
 use quorate_core::replay::WalOrigins;
 
-use crate::Record;
+use crate::{Event, Record};
 
 /// Transactions whose sizes are remembered. If two meet in one place, the sizes start again, which
 /// only makes a little WAL look like that of a small transaction.
@@ -29,6 +29,18 @@ impl OriginCounter {
             u64::from(before)
         });
         self.counted.add(bytes, before);
+        if let Some(Event::Transaction(ended)) = &record.event
+            && ended.xids.len() > 1
+            && record.xid != 0
+        {
+            let all = ended.xids.iter().map(|xid| self.bytes_of(*xid)).fold(0, u32::saturating_add);
+            self.sizes[record.xid as usize % PLACES].1 = all;
+        }
+    }
+
+    pub(crate) fn bytes_of(&self, xid: u32) -> u32 {
+        let (known, bytes) = self.sizes[xid as usize % PLACES];
+        if known == xid { bytes } else { 0 }
     }
 
     pub(crate) fn take(&mut self) -> WalOrigins {

@@ -70,7 +70,11 @@ impl Controller {
         let mut budgets = 0.0_f64;
         for (node, sample) in samples {
             let standby = self.standbys.entry(*node).or_insert_with(|| Standby::new(*sample));
+            let growth = sample.backlog.saturating_sub(standby.meter.backlog());
             let replayed = standby.meter.observe(*sample, step);
+            if standby.meter.waits_for_query() {
+                standby.allowance += growth as f64;
+            }
             standby.judge_speed(best_rate, goal);
             standby.is_slow &= goal.target != Some(*node);
             budgets = budgets.max(standby.counted(replayed, goal));
@@ -133,5 +137,29 @@ impl Standby {
             is_behind.then_some(Exemption::CatchingUp)
         };
         Backlog { bytes, ms: (bytes as f64 * 1000.0 / self.meter.rate()) as u64, exemption }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_standby_that_waits_for_a_query_slows_nobody() {
+        let goal = Goal { budget: Some(Duration::from_secs(3)), ..Goal::default() };
+        let node = NodeId::new("n2").unwrap();
+        for bytes in [3_000, 3_000_000] {
+            let mut controller = Controller::default();
+            let mut sample = Sample { is_working: true, is_in_conflict: true, ..Sample::default() };
+            let written = WalOrigins { all: bytes, small: bytes, bounded: bytes };
+            for step in 0..300 {
+                sample.backlog += bytes;
+                let written = (written, Duration::from_millis(100));
+                let report = controller.observe(&[(node, sample)].into(), written, goal);
+                assert_eq!(report.pace, Pace::default(), "step {step} of {bytes} bytes");
+                let is_stuck = report.backlogs[&node].exemption == Some(Exemption::Stuck);
+                assert_eq!(is_stuck, step >= 29);
+            }
+        }
     }
 }

@@ -33,6 +33,8 @@ pub struct Sample {
     pub backlog: u64,
     /// Whether its startup process was at work at its last probe.
     pub is_working: bool,
+    /// Whether it waited for a query then.
+    pub is_in_conflict: bool,
     /// Whether somebody has paused its replay.
     pub is_paused: bool,
 }
@@ -85,8 +87,9 @@ impl Meter {
         let before = std::mem::replace(&mut self.last, sample);
         let bytes = sample.applied.bytes_since(before.applied);
         let had_work = before.backlog.saturating_sub(bytes).min(sample.backlog) > WORK_BYTES;
-        self.stalled = if had_work && bytes == 0 { self.stalled + step } else { Duration::ZERO };
-        if !self.is_stuck() {
+        let stands_still = bytes == 0 && (had_work || sample.is_in_conflict);
+        self.stalled = if stands_still { self.stalled + step } else { Duration::ZERO };
+        if !self.is_stuck() && !self.waits_for_query() {
             // Probes come at arbitrary moments, so they find a standby at work as often as it is.
             let busy = if had_work || sample.is_working { 1.0 } else { 0.0 };
             let step = step.as_secs_f64();
@@ -121,6 +124,11 @@ impl Meter {
     /// The part of the last seconds in which the standby had work, from 0 to 1.
     pub(super) fn busy_share(&self) -> f64 {
         self.busy_share
+    }
+
+    /// Such time shows nothing about the rate of replay.
+    pub(super) fn waits_for_query(&self) -> bool {
+        self.last.is_in_conflict && !self.stalled.is_zero()
     }
 
     pub(super) fn is_stuck(&self) -> bool {

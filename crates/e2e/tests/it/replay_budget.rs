@@ -100,6 +100,43 @@ fn a_batch_job_is_paced_and_a_switchover_makes_its_moment() -> Result<()> {
     settle(&scenario, &cluster, workload)
 }
 
+/// Slow transactions, and whether they write much WAL. Even a busy node must see those without a block.
+const TRANSACTIONS: [(&[&str], bool); 6] = [
+    (&["BEGIN", "SELECT fill()", "COMMIT"], true),
+    (&["SELECT fill()"], true),
+    (&["BEGIN", "SELECT set_config('app.tenant', '7', true), pg_sleep(0.1)", "COMMIT"], false),
+    (&["SELECT set_config('app.tenant', '7', true), pg_sleep(0.1)"], false),
+    (&["BEGIN", "SELECT FROM batch LIMIT 1 FOR UPDATE", "SELECT pg_sleep(0.1)", "COMMIT"], false),
+    (&["INSERT INTO scratch SELECT generate_series(1, 5000); SELECT pg_sleep(0.5)"], false),
+];
+
+#[test]
+#[ignore = "long"]
+fn each_gateway_charges_a_session_for_its_wal() -> Result<()> {
+    let cluster = start("replay_budget_ms = 3000")?;
+    // The function writes in a subtransaction, and reports no rows.
+    let schema = "CREATE UNLOGGED TABLE scratch (n int);
+        CREATE FUNCTION fill() RETURNS void LANGUAGE plpgsql AS $$BEGIN
+            INSERT INTO batch SELECT generate_series(1, 5000); PERFORM pg_sleep(0.5);
+        EXCEPTION WHEN unique_violation THEN END$$";
+    let mut admin = session(&cluster, "n1")?;
+    admin.simple(schema)?.ok()?;
+    with_slow_replay(&cluster, || {
+        admin.simple("CREATE TABLE migrated AS SELECT generate_series(1, 2000000)")?.ok()?;
+        wait_report(&cluster, "the pace is lowest", |it| it["pace"]["large_percent"] == 3100)?;
+        for node in ["n1", "n2"] {
+            for (statements, is_large) in TRANSACTIONS {
+                let mut client = session(&cluster, node)?;
+                statements.iter().try_for_each(|sql| client.simple(sql)?.ok().map(drop))?;
+                client.set_limit(Duration::from_millis(1500))?;
+                let waits = client.simple("DELETE FROM batch WHERE false").is_err();
+                ensure!(waits == is_large, "through {node}, waits is {waits} after {statements:?}");
+            }
+        }
+        Ok(())
+    })
+}
+
 #[test]
 fn a_long_backlog_is_a_finding_and_its_replay_shows_progress() -> Result<()> {
     let scenario = Scenario::new(

@@ -7,7 +7,7 @@ WITH own AS MATERIALIZED (
   -- The code of Citus, of regions and of a major upgrade leaves nothing in a session.
   SELECT oid, nspname FROM pg_namespace
   WHERE nspname IN ('pg_catalog', 'citus_internal', 'quorate', 'quorate_upgrade')
-    AND (SELECT rolsuper FROM pg_roles WHERE oid = nspowner)
+    AND pg_has_role(nspowner, 10::oid, 'USAGE') /* a superuser, without a lock on pg_authid */
 ), relation AS MATERIALIZED (
   SELECT oid, relname, relkind, reltype,
     relpersistence = 'u' AND relnamespace NOT IN (SELECT oid FROM own) AS is_unlogged

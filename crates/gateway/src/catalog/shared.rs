@@ -51,6 +51,8 @@ pub(crate) struct State {
     /// When the last read failed, if it did, and when the server last refused a connection for one.
     pub(crate) failed: Option<Instant>,
     pub(crate) refused: Option<Instant>,
+    /// The login for a read is blocked, and another one would be, too.
+    pub(crate) is_login_blocked: bool,
 }
 
 /// What the last read has covered.

@@ -18,6 +18,7 @@ use crate::protocol::exchange::{Kind, Undo};
 use crate::routing::monotonic_reads;
 use crate::transaction::{Ending, Pin, TransactionState};
 use crate::worker::connect;
+use crate::worker::setup::Purpose;
 use crate::worker::thread::Worker;
 use crate::world::{Fate, Transaction};
 
@@ -28,7 +29,8 @@ pub(crate) const DISMISSED: [u8; 5] = *b"57P01";
 /// Whether the server still runs after it ended a session: a stopping server rejects connections.
 pub(crate) async fn is_up(worker: &Rc<Worker>, client: &Client, server: &Server) -> bool {
     let at = (server.node, server.here);
-    connect::open(worker, &client.account, at, server.part).await.is_ok()
+    let opened = connect::open(worker, &client.account, at, server.part, Purpose::Own).await;
+    opened.err().is_none_or(|gone| gone.has_code("53300"))
 }
 
 /// The error for a client whose read an administrator ended.

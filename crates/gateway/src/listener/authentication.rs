@@ -187,11 +187,13 @@ pub(crate) async fn confirm(
         if may_write {
             wal_client::writer(worker, since).await?;
         }
+        let tried = worker.now();
         let again = worker.role_again(user).await.map_err(unknown)?;
         if again.sure || !may_write {
             break again;
         }
-        if worker.now() >= since + worker.view().wanted.hold_ms {
+        if worker.now() >= since + worker.view().wanted.hold_ms && !worker.awaits_lock(since, tried)
+        {
             return Err(unknown("The writer does not answer.".to_owned()));
         }
         tries += 1;

@@ -18,6 +18,16 @@ impl Meter {
         self.0.metrics().await
     }
 
+    /// Checks whether each thread has run since the last call. Call it each second, from another thread.
+    pub fn check_threads(&self) {
+        self.0.pulses.look();
+    }
+
+    /// Whether a thread has stood still during the last five such checks, and still does.
+    pub fn has_silent_thread(&self) -> bool {
+        self.0.pulses.is_any_silent()
+    }
+
     /// The pools that lack server connections, as of the last second.
     pub fn shortages(&self) -> Vec<Shortage> {
         self.0.shortages.all()

@@ -10,13 +10,14 @@ use quorate_core::NodeId;
 use quorate_replication::Rounds;
 
 use crate::Error;
+use crate::nodes::wal_usage::WalQuestion;
 use crate::nodes::{remote, stream_header};
 use crate::patience::Patience;
 use crate::stream::{BoxFuture, BoxStream};
 use crate::world::{Crash, Fate, Role, Transaction, World};
 
 /// Idle streams that stay open. Each costs TCP's keepalive packets, and few lookups overlap.
-const KEPT_MAX: usize = 4;
+pub(crate) const KEPT_MAX: usize = 4;
 
 /// Reads one answer, and nothing behind it.
 type Read<T> = fn(&mut BoxStream) -> BoxFuture<'_, Result<T, Error>>;
@@ -63,6 +64,17 @@ impl Lookups {
     pub(crate) async fn crash(&self, world: &dyn World, node: NodeId, pid: i32) -> Crash {
         let read: Read<_> = |stream| Box::pin(stream_header::read_crash(stream));
         self.ask(world, node, &stream_header::crash(pid), read).await.unwrap_or(Crash::OfServer)
+    }
+
+    /// Asks the writer's node for a transaction's bytes of WAL.
+    pub(crate) async fn wal_usage(
+        &self,
+        world: &dyn World,
+        node: NodeId,
+        question: WalQuestion,
+    ) -> Option<u64> {
+        let read: Read<_> = |stream| Box::pin(stream_header::read_wal_usage(stream));
+        self.ask(world, node, &stream_header::wal_usage(question), read).await.ok()?
     }
 
     /// Whether a node confirms that it is the writer, and that its gateway takes clients. Logins

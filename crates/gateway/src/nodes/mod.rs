@@ -9,4 +9,5 @@ pub(crate) mod server_messages;
 pub mod sessions;
 pub(crate) mod spares;
 pub(crate) mod stream_header;
+pub(crate) mod wal_usage;
 pub(crate) mod wal_waits;

@@ -7,8 +7,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use quorate_core::Term;
 use quorate_replication::Journal;
 use quorate_replication::gate::Verdict;
-use quorate_wire::CancelKey;
 use quorate_wire::frame::put;
+use quorate_wire::{CancelKey, FirstPacket, startup};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
@@ -18,7 +18,7 @@ use crate::net::local_socket::LocalStream;
 use crate::nodes::clients::{Identity, Login, Signal};
 use crate::nodes::server_messages::{Scan, Then};
 use crate::nodes::stream_header::{self, Lookup, Opening};
-use crate::nodes::{journals, wal_waits};
+use crate::nodes::{journals, wal_usage, wal_waits};
 use crate::pool::eviction::Eviction;
 use crate::pool::fence::Fence;
 use crate::pool::server::Part;
@@ -183,6 +183,10 @@ impl Sessions {
                     let crash = timeout(limits::CRASH_REPORT_WAIT, self.world.crash_here(pid));
                     stream_header::encode_crash(crash.await.unwrap_or(Crash::OfServer))
                 }
+                Lookup::WalUsage(question) => {
+                    let bytes = question.answer(&*self.world).unwrap_or(wal_usage::UNKNOWN);
+                    Bytes::copy_from_slice(&bytes.to_be_bytes())
+                }
                 Lookup::Fate(transaction) => {
                     let fate = self.world.fate_here(transaction).await;
                     Bytes::copy_from_slice(&stream_header::encode_fate(fate))
@@ -229,8 +233,22 @@ impl Sessions {
             return Ok(Ended::Refused);
         };
         let doing = "starting a session on the local server";
+        let _admission = match local.admit(&*self.world, &role_of(&packet)).await {
+            Ok(admission) => admission,
+            Err(full) => {
+                send(client, &full.encode()).await.map_err(Error::io(doing))?;
+                // Closing a socket with unread queries could discard the error.
+                let _ =
+                    timeout(limits::GOODBYE_WAIT, requests(client, &mut tokio::io::sink())).await;
+                return Ok(Ended::Refused);
+            }
+        };
         let mut server = LocalStream::connect(&local.socket).await.map_err(Error::io(doing))?;
         server.write_all(&packet).await.map_err(Error::io(doing))?;
+        // The other gateway can now tell a login that waits for a lock from a dead stream.
+        let mut receipt = BytesMut::new();
+        put_journal_end(&mut receipt, None);
+        send(client, &receipt).await.map_err(Error::io(doing))?;
         let mut cut = self.cut.subscribe();
         let over = async {
             tokio::select! {
@@ -254,6 +272,13 @@ impl Sessions {
             () = requests(&mut from_client, &mut to_server) => Ended::Client,
         })
     }
+}
+
+fn role_of(packet: &[u8]) -> String {
+    let Ok(Some((FirstPacket::Startup(startup), _))) = startup::parse(packet) else {
+        return String::new();
+    };
+    String::from_utf8_lossy(startup.get("user").unwrap_or_default()).into_owned()
 }
 
 fn journal_of(local: &Local, part: Part) -> Option<Arc<Journal>> {

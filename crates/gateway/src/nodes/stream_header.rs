@@ -9,6 +9,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use crate::Error;
 use crate::nodes::clients::{Identity, Login, Signal};
+use crate::nodes::wal_usage::{self, WalQuestion};
 use crate::pool::eviction::Eviction;
 use crate::pool::server::Part;
 use crate::world::{Crash, Fate, Role, Transaction};
@@ -30,6 +31,7 @@ const TERMINATE: u8 = 14;
 const TAKES_CLIENTS: u8 = 15;
 const CRASH: u8 = 16;
 const JOURNAL: u8 = 17;
+const WAL_USAGE: u8 = 18;
 /// The different logins of one gateway's clients: 30,000 with the longest names.
 const LOGINS_BYTES_MAX: usize = 4 << 20;
 /// A role's privileges in an answer. Older gateways take a monitor for an ordinary role.
@@ -81,6 +83,8 @@ pub(crate) enum Lookup {
     Crash(i32),
     /// Asks whether this is the writer's gateway, and takes clients. Older gateways close the stream.
     TakesClients,
+    /// Asks for the WAL of a transaction. Older gateways close the stream.
+    WalUsage(WalQuestion),
 }
 
 fn frame(kind: u8, body: &[u8]) -> Bytes {
@@ -173,6 +177,11 @@ pub(crate) fn crash(pid: i32) -> Bytes {
     frame(CRASH, &pid.to_be_bytes())
 }
 
+/// The frame that asks for the WAL of a transaction.
+pub(crate) fn wal_usage(question: WalQuestion) -> Bytes {
+    frame(WAL_USAGE, &question.encode())
+}
+
 /// Reads exactly the frame, and nothing behind it.
 pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Opening, Error> {
     let kind = stream.read_u8().await.map_err(Error::io(DOING))?;
@@ -214,6 +223,9 @@ pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Result<Openin
         CRASH => {
             let pid = body[..].try_into().map_err(|_| unknown())?;
             Ok(Opening::Lookup(Lookup::Crash(i32::from_be_bytes(pid))))
+        }
+        WAL_USAGE => {
+            WalQuestion::parse(&body).map(Lookup::WalUsage).map(Opening::Lookup).ok_or_else(unknown)
         }
         LOGINS => Ok(Opening::Logins),
         TERMINATE => Login::take(&mut &body[..]).map(Opening::Terminate).ok_or_else(unknown),
@@ -384,6 +396,14 @@ pub(crate) async fn read_crash(stream: &mut (impl AsyncRead + Unpin)) -> Result<
         1 => Crash::OfProcess,
         _ => Crash::OfServer,
     })
+}
+
+/// Reads a transaction's bytes of WAL.
+pub(crate) async fn read_wal_usage(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> Result<Option<u64>, Error> {
+    let bytes = stream.read_u64().await.map_err(Error::io(DOING))?;
+    Ok((bytes != wal_usage::UNKNOWN).then_some(bytes))
 }
 
 /// Reads an answer that is yes or no.

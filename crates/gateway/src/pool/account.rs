@@ -327,6 +327,13 @@ impl Account {
         }
     }
 
+    /// Whether the role could turn login triggers off at its last login. They exist from PostgreSQL 17.
+    pub(crate) fn may_skip_login_triggers(&self) -> bool {
+        let reported = self.reported.borrow();
+        let value = |name: &[u8]| reported.as_ref()?.0.get(name).map(|value| &value[..]);
+        value(b"is_superuser") == Some(b"on") && value(b"server_version") >= Some(b"17")
+    }
+
     /// The stored answer to a login with these settings.
     pub(crate) fn login(&self, how: &How) -> Option<Rc<Known>> {
         self.logins.borrow().get(how).cloned()

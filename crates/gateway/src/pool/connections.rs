@@ -57,6 +57,10 @@ pub(crate) struct Pool {
     /// that it has no room.
     full_until: Cell<Option<u64>>,
     waiting: RefCell<VecDeque<Rc<Waiter>>>,
+    /// Clients that have a place, but whose login is slow. They were there before all in `waiting`.
+    logging_in: RefCell<VecDeque<Rc<Waiter>>>,
+    /// Slow logins, also those whose clients have got other connections.
+    pub(crate) slow_logins: Cell<usize>,
     pub(crate) node: NodeId,
     /// How long clients waited.
     pub(crate) queue: Histogram,
@@ -167,7 +171,8 @@ impl Pool {
             return Some(Had::Server(server));
         }
         let turn = first || self.waiting.borrow().is_empty();
-        (turn && self.has_place()).then(|| Had::Place(Place::new(self)))
+        (turn && self.has_place() && !self.has_unclaimed_login())
+            .then(|| Had::Place(Place::new(self)))
     }
 
     fn has_place(&self) -> bool {

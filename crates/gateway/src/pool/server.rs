@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorate_core::{NodeId, Term};
@@ -17,6 +18,7 @@ use quorate_wire::frame::{self, put, take_cstr};
 use quorate_wire::{CancelKey, Startup};
 
 pub(crate) use self::answer::Answer;
+use crate::budget::Admission;
 use crate::catalog::texts::Texts;
 use crate::limits;
 use crate::net::buffered_socket::{End, Io, Scratch};
@@ -41,7 +43,8 @@ const AT_LEISURE: &[u8] = b"SET LOCAL statement_timeout = 0; ";
 
 /// The text that [`Server::ask_catalog`] sends for a query.
 pub(crate) fn catalog_query(sql: &[u8]) -> Vec<u8> {
-    let safe = b"SET LOCAL search_path = pg_catalog, pg_temp; SET LOCAL jit = off; ";
+    let safe = b"SET LOCAL lock_timeout = 0; SET LOCAL search_path = pg_catalog, pg_temp; \
+                 SET LOCAL jit = off; ";
     [AT_LEISURE, safe, sql].concat()
 }
 
@@ -172,6 +175,10 @@ pub(crate) struct Server {
     pub(crate) incarnation: u64,
     /// Its place in the pool, which is freed with the connection.
     pub(crate) place: Option<Place>,
+    /// The same in the budget of a server on this host.
+    pub(crate) admission: Option<Admission>,
+    /// The OID of its database, on a writer.
+    pub(crate) database: Option<u32>,
 }
 
 /// Why there is no connection, or not any more.
@@ -215,6 +222,11 @@ impl Gone {
             .map_or(true, |f| f.code().starts_with("57P") || f.code().starts_with("53"))
     }
 
+    /// Whether the server has rejected the login with this SQLSTATE.
+    pub(crate) fn has_code(&self, code: &str) -> bool {
+        matches!(self, Gone::Refused(body) if Fields::parse(body).is_ok_and(|f| f.code() == code))
+    }
+
     /// For logs.
     pub(crate) fn sentence(&self) -> String {
         match self {
@@ -229,7 +241,7 @@ impl Gone {
 
 impl Server {
     /// Logs in. The server asks for no password, because only Quorate reaches its socket. So
-    /// `send_ahead` may add queries to the startup packet.
+    /// `send_ahead` may add queries to the startup packet. `reached` is called once the server has that packet.
     pub(crate) async fn open(
         io: Io,
         (node, part, fence): (NodeId, Part, Option<Fence>),
@@ -237,6 +249,7 @@ impl Server {
         here: bool,
         now: u64,
         send_ahead: impl FnOnce(&mut Self),
+        reached: impl FnOnce(),
     ) -> Result<Self, Gone> {
         let control = Rc::<ConnectionControl>::default();
         let none = CancelKey { pid: 0, secret: Bytes::new() };
@@ -278,10 +291,16 @@ impl Server {
             forced: false,
             incarnation: 0,
             place: None,
+            admission: None,
+            database: None,
         };
         server.end.out.extend_from_slice(&startup.encode());
         send_ahead(&mut server);
         server.end.drain().await?;
+        if !here {
+            server.end.fill().await?;
+        }
+        reached();
         server.greeted().await?;
         server.linked = Rc::new(Linked {
             control: Rc::clone(&server.control),
@@ -335,13 +354,17 @@ impl Server {
     /// Runs a query of the gateway's own, as a simple query. Nothing else may be under way. Cancel
     /// requests of the client do not hit it.
     pub(crate) async fn ask(&mut self, sql: &[u8]) -> Result<Answer, Gone> {
+        self.ask_within(limits::QUESTION_WAIT, sql).await
+    }
+
+    async fn ask_within(&mut self, wait: Duration, sql: &[u8]) -> Result<Answer, Gone> {
         let control = Rc::clone(&self.control);
         let answered = async {
             control.uncancelled().await;
             control.asks.set(true);
             self.asked(sql).await
         };
-        let answer = tokio::time::timeout(limits::QUESTION_WAIT, answered).await;
+        let answer = tokio::time::timeout(wait, answered).await;
         control.asks.set(false);
         answer.map_err(|_| Gone::Lost("the server does not answer the gateway".to_owned()))?
     }
@@ -356,18 +379,30 @@ impl Server {
     /// otherwise answer with operators of their own, which would run with this connection's rights.
     /// Compiling such a query would take longer than running it.
     pub(crate) async fn ask_catalog(&mut self, sql: &[u8]) -> Result<Answer, Gone> {
-        self.insist(&catalog_query(sql)).await
+        self.repeat(limits::QUESTION_WAIT, &catalog_query(sql)).await
+    }
+
+    /// Runs a query without which the client would lose its session. It outlasts a lock on a system
+    /// catalog, whatever the session's `lock_timeout` is, and ends when the connection is cut.
+    pub(crate) async fn insist(&mut self, sql: &[u8]) -> Result<Answer, Gone> {
+        loop {
+            let answer = self.repeat(Duration::MAX, sql).await?;
+            if !answer.is_locked_out() {
+                return Ok(answer);
+            }
+            Box::pin(tokio::time::sleep(limits::RETRY_PAUSE_MAX)).await;
+        }
     }
 
     /// Repeats a query that the session's own `statement_timeout` ended. That timeout may be
     /// shorter than a turn of the processor, and one that ends a statement may hit the next.
-    pub(crate) async fn insist(&mut self, sql: &[u8]) -> Result<Answer, Gone> {
-        let mut answer = self.ask(sql).await?;
+    async fn repeat(&mut self, wait: Duration, sql: &[u8]) -> Result<Answer, Gone> {
+        let mut answer = self.ask_within(wait, sql).await?;
         for _ in 0..limits::SETTINGS_TRIES {
             if !answer.is_cancelled() {
                 break;
             }
-            answer = self.ask(sql).await?;
+            answer = self.ask_within(wait, sql).await?;
         }
         Ok(answer)
     }
@@ -583,8 +618,11 @@ mod tests {
         let connected = async {
             let startup = Startup::new(&[("user", "app")]);
             let part = (NodeId::default(), Part::Writer(Term(1)), None);
-            then(Server::open(Io::Far(Box::new(ours)), part, &startup, false, 0, |_| {}).await?)
-                .await
+            then(
+                Server::open(Io::Far(Box::new(ours)), part, &startup, false, 0, |_| {}, || {})
+                    .await?,
+            )
+            .await
         };
         let wait = std::time::Duration::from_secs(10);
         let done = tokio::time::timeout(wait, async {

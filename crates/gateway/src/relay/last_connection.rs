@@ -13,6 +13,7 @@ use crate::pool::server::Server;
 use crate::worker::evict;
 use crate::worker::handle::Handle;
 use crate::worker::server_connection::kept_by_pinned;
+use crate::worker::setup::Purpose;
 use crate::worker::thread::Worker;
 
 /// Whether the connections that PostgreSQL reserves for superusers are still free. Quorate itself
@@ -30,25 +31,26 @@ pub(crate) async fn replace(
 ) -> Result<(), Box<Report>> {
     let (account, pool) = (&client.account, client.account.pool(taken.node));
     let place = pool.extra_place();
-    let why = match evict::open(worker, account, &pool, taken.here, taken.part).await {
-        Ok(mut spare) => {
-            let answer = spare.ask_catalog(RESERVE_IS_FREE).await.unwrap_or_default();
-            if answer.column(0, 0) != Some(b"f") {
-                place.fill(&mut spare);
-                account.put(spare);
-                pool.found_room(worker.now());
-                return Ok(());
+    let why =
+        match evict::open(worker, account, &pool, taken.here, taken.part, Purpose::Extra).await {
+            Ok(mut spare) => {
+                let answer = spare.ask_catalog(RESERVE_IS_FREE).await.unwrap_or_default();
+                if answer.column(0, 0) != Some(b"f") {
+                    place.fill(&mut spare);
+                    account.put(spare);
+                    pool.found_room(worker.now());
+                    return Ok(());
+                }
+                "the remaining connections are reserved for superusers".to_owned()
             }
-            "the remaining connections are reserved for superusers".to_owned()
-        }
-        Err(gone) => match Limit::reached(&gone, account) {
-            Some(limit) if limit == Limit::Server || has_others(worker, client, &limit) => {
-                gone.sentence()
-            }
-            // Nobody would starve, or the failure has another cause.
-            _ => return Ok(()),
-        },
-    };
+            Err(gone) => match Limit::reached(&gone, account) {
+                Some(limit) if limit == Limit::Server || has_others(worker, client, &limit) => {
+                    gone.sentence()
+                }
+                // Nobody would starve, or the failure has another cause.
+                _ => return Ok(()),
+            },
+        };
     pool.short.rejected.set(Some(worker.now()));
     Err(Box::new(refusal(account, &pool, &why)))
 }

@@ -26,6 +26,7 @@ use crate::pool::account::Account;
 use crate::pool::eviction::Limit;
 use crate::pool::server::{Gone, Server};
 use crate::worker::handle::Handle;
+use crate::worker::setup::Purpose;
 use crate::worker::signal::{self, Signal, Target};
 use crate::worker::thread::Worker;
 use crate::worker::{cancel, evict, former_passwords};
@@ -62,7 +63,9 @@ impl StandIn {
         let account = worker.account(database, &target.client.user);
         let opened = async {
             let pool = account.pool(beside.node);
-            let mut server = evict::open(worker, &account, &pool, beside.here, beside.part).await?;
+            let mut server =
+                evict::open(worker, &account, &pool, beside.here, beside.part, Purpose::Own)
+                    .await?;
             let late = |_| Gone::Lost("the server does not answer".to_owned());
             timeout(limits::OPEN_WAIT, begin(&mut server, target.id)).await.map_err(late)??;
             Ok::<_, Gone>(server)

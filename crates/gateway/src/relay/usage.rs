@@ -1,9 +1,12 @@
 //! The bytes and times of a client's requests, for `SHOW STATS`, the latencies and pacing.
 
+use std::rc::Rc;
+
 use crate::client::pacing::Write;
 use crate::client::{Client, transaction_times};
 use crate::metrics::counters::add;
 use crate::pool::server::Server;
+use crate::routing::monotonic_reads::skips_copies;
 use crate::worker::handle::State;
 use crate::worker::thread::{Micros, Worker};
 
@@ -73,7 +76,7 @@ impl Usage {
     #[inline]
     pub(super) fn after_transaction(
         &mut self,
-        worker: &Worker,
+        worker: &Rc<Worker>,
         client: &mut Client,
         server: &mut Server,
     ) {
@@ -81,10 +84,17 @@ impl Usage {
         let ended = self.now(worker);
         let changed_rows = std::mem::take(&mut server.exchange.changed_rows);
         let before = std::mem::replace(&mut self.consumed_before, self.consumed);
-        if worker.pace().is_on() && client.transaction.may_write() {
-            let began = client.handle.began.get().unwrap_or(ended);
-            let request_bytes = self.consumed.saturating_sub(before) as u64;
-            client.recent.pacing.record(Write { began, ended, changed_rows, request_bytes });
+        let transaction = &client.transaction;
+        if worker.pace().is_on() && transaction.may_write() && !transaction.has_null_id() {
+            let write = Write {
+                began: client.handle.began.get().unwrap_or(ended),
+                ended,
+                xid: transaction.id(),
+                changed_rows,
+                request_bytes: self.consumed.saturating_sub(before) as u64,
+                is_asynchronous: skips_copies(client),
+            };
+            client.recent.pacing.record(worker, server, write);
         }
         transaction_times::ends(client, server, self.first_answer.take(), ended);
     }

@@ -20,9 +20,10 @@ use crate::protocol::group::{Effect, Group};
 use crate::protocol::process_ids::is_announced;
 use crate::routing::acquire::record_replica;
 use crate::routing::{monotonic_reads, read_only};
+use crate::worker::evict;
 use crate::worker::server_connection::{Acquired, Missed, pool_full, replica};
+use crate::worker::setup::Purpose;
 use crate::worker::thread::Worker;
-use crate::worker::{connect, evict};
 
 /// A connection to the server that a group is meant for. `None`: the usual routing applies.
 pub(crate) async fn acquire(
@@ -51,7 +52,8 @@ async fn past_queue(worker: &Rc<Worker>, client: &Client) -> Option<Box<Server>>
     let (account, pool) = (&client.account, client.account.pool(at.node));
     let place = pool.place_past_queue(limits::SIGNAL_CONNECTIONS)?;
     let part = Part::Writer(at.term);
-    let mut server = evict::open(worker, account, &pool, at.here, part).await.ok()?;
+    let mut server =
+        evict::open(worker, account, &pool, at.here, part, Purpose::Extra).await.ok()?;
     place.fill(&mut server);
     client.routing.route.set(Route::Writer(Because::Writes));
     Some(server)
@@ -144,7 +146,9 @@ async fn search(
     let sql = format!(
         "SELECT FROM pg_stat_activity WHERE pid = {pid} AND pid <> pg_backend_pid() {busy}"
     );
-    let mut server = connect::open(worker, &client.account, at, part).await.ok()?;
+    let pool = client.account.pool(at.0);
+    let mut server =
+        evict::open(worker, &client.account, &pool, at.1, part, Purpose::Extra).await.ok()?;
     let asked = timeout(limits::PROCESS_SEARCH_WAIT, server.ask_catalog(sql.as_bytes()));
     let answer = asked.await.ok()?.ok()?;
     answer.failed().is_none().then_some((server, !answer.rows.is_empty()))

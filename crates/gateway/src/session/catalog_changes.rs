@@ -154,7 +154,8 @@ async fn wait(
 
 /// After a failed read, no client waits for the next try, unless that needs its connection.
 fn is_unreadable(state: &State) -> bool {
-    is_recent(state.failed) || state.failed.is_some() && !is_recent(state.refused)
+    is_recent(state.failed)
+        || state.failed.is_some() && !is_recent(state.refused) && !state.is_login_blocked
 }
 
 /// Whether the transaction has likely run changed code, which must be read before it changes again.

@@ -5,7 +5,7 @@ use bytes::{BufMut, BytesMut};
 use crate::catalog::Reach;
 use crate::client::Client;
 use crate::limits;
-use crate::pool::server::{Gone, Server};
+use crate::pool::server::{Answer, Gone, Server};
 use crate::protocol::commit_floor;
 use crate::protocol::settings::put_literal;
 use crate::transaction::{Cleanup, Pin, Unlisted};
@@ -70,7 +70,7 @@ pub(super) async fn look(
     // does no harm if this setting is known already.
     let answer = match server.applied.get(b"statement_timeout") {
         Some(_) => server.ask_at_leisure(&sql).await?,
-        None => server.insist(&sql).await?,
+        None => outlast_timeouts(server, &sql).await?,
     };
     if let Some(why) = answer.failed() {
         return Err(Gone::Lost(format!("cannot check for leftover session state: {why}")));
@@ -122,6 +122,13 @@ pub(super) async fn look(
     server.applied = server.applied.with(found.iter().copied());
     client.settings = client.settings.with(found);
     Ok(())
+}
+
+/// A role's `statement_timeout` ends each try while a system catalog is locked. The last one then pins
+/// the client at worst.
+async fn outlast_timeouts(server: &mut Server, sql: &[u8]) -> Result<Answer, Gone> {
+    let answer = server.insist(sql).await?;
+    if answer.is_cancelled() { server.ask_at_leisure(sql).await } else { Ok(answer) }
 }
 
 /// The settings that can follow the client. If some are too long or too many, the client is pinned.

@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use quorate_core::fresh::Snapshot;
 use quorate_core::gateway::Gateway;
-use quorate_core::{Lsn, Term};
+use quorate_core::{Lsn, NodeId, Term};
 use quorate_replication::DefinitionChange;
 use tokio::sync::OwnedMutexGuard;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::catalog::graph::{Found, Graph};
 use crate::catalog::shared::{LastRead, is_of};
@@ -21,6 +21,7 @@ use crate::limits;
 use crate::pool::account::Account;
 use crate::pool::server::{Answer, DATABASE_ID, Gone, Part, Server};
 use crate::worker::connect;
+use crate::worker::setup::Purpose;
 use crate::worker::thread::Worker;
 use crate::world::{Token, View};
 
@@ -194,22 +195,56 @@ impl Read {
             (None, None) => return Err(self),
         };
         let mut state = account.catalog.shared.state();
+        if state.is_login_blocked {
+            return Err(self);
+        }
         state.began = Some((Instant::now(), is_long || state.last().is_none()));
         drop(state);
         tokio::task::spawn_local(async move {
             let read = async {
-                let mut server = connect::open(&worker, &account, at, part).await?;
-                self.run_as(&mut server, true).await
+                let (read, mut server) = self.log_in(at, part).await?;
+                let Some(read) = read else { return Ok(()) };
+                tokio::select! {
+                    () = connect::left(&worker, at.0, part) => Ok(()),
+                    read = read.run_as(&mut server, true) => read,
+                }
             };
-            tokio::select! {
-                () = connect::left(&worker, at.0, part) => {}
-                read = Box::pin(read) => if let Err(gone) = read {
-                    tracing::debug!("no connection to read a catalog: {}", gone.sentence());
-                    account.catalog.shared.change(|state| state.refused = Some(Instant::now()));
-                },
+            if let Err(gone) = Box::pin(read).await
+                && connect::is_serving(&worker.world.view(), at.0, part)
+            {
+                tracing::debug!("no connection to read a catalog: {}", gone.sentence());
+                account.catalog.shared.change(|state| state.refused = Some(Instant::now()));
             }
         });
         Ok(())
+    }
+
+    /// While the login is blocked, clients' connections have the right to read.
+    async fn log_in(
+        self,
+        at: (NodeId, bool),
+        part: Part,
+    ) -> Result<(Option<Self>, Box<Server>), Gone> {
+        let (worker, account) = (Rc::clone(&self.worker), Rc::clone(&self.account));
+        let mut login = Box::pin(connect::open(&worker, &account, at, part, Purpose::Catalog));
+        let wait = limits::LOGIN_BLOCKED + worker.spares.dial_time();
+        if let Ok(server) = timeout(wait, &mut login).await {
+            return Ok((Some(self), server?));
+        }
+        let shared = &account.catalog.shared;
+        shared.state().is_login_blocked = true;
+        drop(self);
+        let server = login.await;
+        shared.state().is_login_blocked = false;
+        let server = server?;
+        // A replica must not replace what the writer has shown meanwhile.
+        let is_first = shared.state().last().is_none();
+        let may_read = part != Part::Replica || is_first || worker.view().follows.is_some();
+        let read = Self::new(&worker, &account).filter(|_| may_read);
+        if read.is_some() {
+            shared.state().began = Some((Instant::now(), true));
+        }
+        Ok((read, server))
     }
 
     /// Reads on a client's connection, between two transactions.
@@ -309,7 +344,12 @@ impl Read {
         let (scope, changes) = self.plan(server, may_rescan);
         let Self { worker, account, mut graph } = self;
         let view = worker.view();
-        let (objects, moment, answer) = fetch(server, scope).await?;
+        // A lock that has outlasted one read most likely still exists.
+        let lock_ms = match account.catalog.shared.state().failed {
+            Some(_) => limits::BRIEF_LOCK_WAIT_MS,
+            None => limits::CATALOG_LOCK_WAIT_MS,
+        };
+        let (objects, moment, answer) = fetch(server, scope, lock_ms).await?;
         let shared = Arc::clone(&account.catalog.shared);
         let at = Instant::now();
         let scanned = shared.state().last().filter(|_| objects.is_some()).map(|last| last.scanned);
@@ -366,13 +406,14 @@ struct Moment {
 async fn fetch(
     server: &mut Server,
     scope: Scope,
+    lock_ms: u64,
 ) -> Result<(Option<Vec<u32>>, Moment, Answer), Gone> {
     let (objects, earlier) = match scope {
         Scope::All => (None, None),
         Scope::Objects(objects) => (Some(objects), None),
         Scope::Since(xmin) => {
             let (moment, answer) =
-                ask(server, &CHANGED.replace(":xmin", &xmin.to_string())).await?;
+                ask(server, lock_ms, &CHANGED.replace(":xmin", &xmin.to_string())).await?;
             let oids = (1..answer.rows.len()).filter_map(|row| answer.number(row, 0));
             let objects = user_objects(oids);
             if objects.is_empty() {
@@ -388,15 +429,16 @@ async fn fetch(
     });
     let unowned = objects.as_ref().is_none_or(|objects| objects.contains(&0));
     let sql = DEFINITIONS.replace(":unowned", &unowned.to_string()).replace(":type", TYPE);
-    let (moment, answer) = ask(server, &sql.replace(":wanted", &wanted)).await?;
+    let (moment, answer) = ask(server, lock_ms, &sql.replace(":wanted", &wanted)).await?;
     Ok((objects, earlier.unwrap_or(moment), answer))
 }
 
-async fn ask(server: &mut Server, sql: &str) -> Result<(Moment, Answer), Gone> {
+async fn ask(server: &mut Server, lock_ms: u64, sql: &str) -> Result<(Moment, Answer), Gone> {
+    // A session of any other database can lock `pg_database`.
+    let database = server.database.map_or(DATABASE_ID.to_owned(), |oid| oid.to_string());
     let sql = format!(
-        "SET LOCAL lock_timeout = {}; SET LOCAL max_parallel_workers_per_gather = 0; \
-         SELECT it, pg_snapshot_xmin(it), {DATABASE_ID} FROM pg_current_snapshot() it; {sql}",
-        limits::CATALOG_LOCK_WAIT_MS
+        "SET LOCAL lock_timeout = {lock_ms}; SET LOCAL max_parallel_workers_per_gather = 0; \
+         SELECT it, pg_snapshot_xmin(it), {database} FROM pg_current_snapshot() it; {sql}"
     );
     let answer = server.ask_catalog(sql.as_bytes()).await?;
     let moment = || {

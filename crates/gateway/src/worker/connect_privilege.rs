@@ -133,7 +133,13 @@ async fn ask(worker: &Rc<Worker>, account: &Rc<Account>) -> Option<Option<Report
             }
             Err(report) => return Some(Some(fatal(*report))),
         };
-        let answer = server.ask_catalog(QUERY).await.ok()?;
+        // While these catalogs are locked, the pool can open no other connection for its clients.
+        let brief = format!("SET LOCAL lock_timeout = {}; ", limits::BRIEF_LOCK_WAIT_MS);
+        let answer = server.ask_catalog(&[brief.as_bytes(), QUERY].concat()).await.ok()?;
+        if answer.is_locked_out() {
+            account.put(server);
+            return None;
+        }
         if again && answer.column(0, 4) != Some(name) {
             account.renew(worker.now());
             continue;

@@ -17,6 +17,7 @@ use crate::pool::eviction::{Eviction, Limit};
 use crate::pool::server::{Gone, Part, Server};
 use crate::protocol::settings::Settings;
 use crate::worker::connect;
+use crate::worker::setup::Purpose;
 use crate::worker::thread::Worker;
 
 /// Opens a connection for a pool, and closes idle ones of other pools if the server has no room.
@@ -26,8 +27,9 @@ pub(crate) async fn open(
     pool: &Pool,
     here: bool,
     part: Part,
+    purpose: Purpose,
 ) -> Result<Box<Server>, Gone> {
-    open_with(worker, account, pool, here, part, &Rc::default()).await
+    open_with(worker, account, pool, here, part, purpose, &Rc::default()).await
 }
 
 /// The same for a client with these settings: see [`connect::open_with`].
@@ -37,16 +39,18 @@ pub(crate) async fn open_with(
     pool: &Pool,
     here: bool,
     part: Part,
+    purpose: Purpose,
     settings: &Rc<Settings>,
 ) -> Result<Box<Server>, Gone> {
     let at = (pool.node, here);
     let mut tries = 0;
     loop {
-        let gone = match connect::open_with(worker, account, at, part, settings).await {
+        let gone = match connect::open_with(worker, account, at, part, purpose, settings).await {
             Ok(server) => return Ok(server),
             Err(gone) => gone,
         };
         let Some(limit) = Limit::reached(&gone, account) else { return Err(gone) };
+        connect::back_off(worker, pool, &limit);
         let give_up = || {
             pool.short.rejected.set(Some(worker.now()));
             Err(gone)
@@ -102,7 +106,22 @@ pub(crate) fn here(worker: &Worker, eviction: &Eviction) -> bool {
     let idle = pools.filter_map(|pool| Some((pool.idle_since()?, pool)));
     let Some((since, pool)) = idle.min_by_key(|(since, _)| *since) else { return false };
     let now = worker.now();
+    connect::back_off(worker, &pool, &eviction.limit);
     now >= since.saturating_add(eviction.idle_ms) && pool.evict(now)
+}
+
+/// Closes idle connections of any gateway while the local server is over its budget: Quorate needs more
+/// for itself, or superusers have used their reserve.
+pub(super) fn keep_budget(worker: &Rc<Worker>) {
+    let Some(local) = worker.world.local().filter(|it| it.budget.excess() > 0) else { return };
+    let view = worker.view();
+    let replica = view.replicas.iter().find(|it| it.here).map(|it| it.node);
+    let Some(node) = view.writer.filter(|it| it.here).map(|it| it.node).or(replica) else { return };
+    let worker = Rc::clone(worker);
+    tokio::task::spawn_local(async move {
+        let eviction = Eviction { node, limit: Limit::Server, idle_ms: limits::ROOM_AGAIN_MS };
+        while local.budget.excess() > 0 && make_room(&worker, eviction.clone()).await {}
+    });
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ use crate::nodes::clients::{Login, PasswordId};
 use crate::nodes::remote;
 use crate::pool::server::{Gone, Server};
 use crate::worker::clients::Selection;
+use crate::worker::setup::Purpose;
 use crate::worker::thread::Worker;
 use crate::worker::{evict, signal};
 
@@ -88,7 +89,8 @@ pub(crate) async fn open(
     let database = Some(&*login.database).filter(|name| signal::is_real_database(name));
     let account = worker.account(database.unwrap_or(callers_database), &login.user);
     let pool = account.pool(beside.node);
-    let mut server = evict::open(worker, &account, &pool, beside.here, beside.part).await?;
+    let mut server =
+        evict::open(worker, &account, &pool, beside.here, beside.part, Purpose::Own).await?;
     let sql = b"/* Quorate: stands in for clients with a former password */ \
                 SET idle_session_timeout = 0";
     server.insist(sql).await?;

@@ -10,9 +10,10 @@ use quorate_wire::backend::Report;
 use crate::limits;
 use crate::metrics::counters::count;
 use crate::pool::account::Account;
-use crate::pool::connections::{Full, Had, Pool};
+use crate::pool::connections::{Full, Had, Place, Pool};
 use crate::pool::server::{Gone, Part, Server};
 use crate::protocol::settings::Settings;
+use crate::worker::setup::Purpose;
 use crate::worker::thread::Worker;
 use crate::worker::{cut_off, evict, follower};
 use crate::world::{View, Writer};
@@ -151,11 +152,16 @@ async fn connection(
             }
             Had::Server(server) => return Ok(server),
             Had::Place(place) => {
-                let opening = evict::open_with(worker, account, &pool, at.here, part, settings);
-                match Box::pin(opening).await {
-                    Ok(mut server) => {
-                        place.fill(&mut server);
-                        return Ok(server);
+                match Box::pin(open_or_take(worker, (account, settings), place, at.here, part))
+                    .await
+                {
+                    Ok(server) if server.is_over() => {
+                        return Err(Failed::Later("the writer's term has just ended".to_owned()));
+                    }
+                    Ok(server) => return Ok(server),
+                    // A timeout of PostgreSQL has ended a login that the client knows nothing of.
+                    Err(gone) if left > 0 && (gone.has_code("57014") || gone.has_code("55P03")) => {
+                        worker.changed(limits::RETRY_PAUSE_MAX).await;
                     }
                     Err(gone) => match failed(gone, account) {
                         Failed::Full(why) if pool.is_cut_short(worker.now()) => no_room = Some(why),
@@ -171,6 +177,46 @@ async fn connection(
                 return Err(Failed::Report(Box::new(told)));
             }
         }
+    }
+}
+
+/// Opens a connection in this place. A login can wait for locks and triggers that the client's statement
+/// does not need, so the client takes any connection that is free first. The pool then gets the new one.
+async fn open_or_take(
+    worker: &Rc<Worker>,
+    (account, settings): (&Rc<Account>, &Rc<Settings>),
+    place: Place,
+    here: bool,
+    part: Part,
+) -> Result<Box<Server>, Gone> {
+    let pool = place.pool();
+    let (worker, account) = (Rc::clone(worker), Rc::clone(account));
+    let first = if part == Part::Replica { Rc::default() } else { Rc::clone(settings) };
+    let mut opening = Box::pin(async move {
+        let pool = place.pool();
+        let mut server =
+            evict::open_with(&worker, &account, &pool, here, part, Purpose::Pool, &first).await?;
+        place.fill(&mut server);
+        Ok(server)
+    });
+    if let Ok(opened) = tokio::time::timeout(limits::LOGIN_SLOW, &mut opening).await {
+        return opened;
+    }
+    // The login goes on without its client, whose next try would only add another blocked process.
+    let (done, opened) = tokio::sync::oneshot::channel();
+    let own_pool = Rc::clone(&pool);
+    pool.slow_logins.update(|count| count + 1);
+    tokio::task::spawn_local(async move {
+        let opened = opening.await;
+        own_pool.slow_logins.update(|count| count - 1);
+        if let Err(Ok(server)) = done.send(opened) {
+            own_pool.put(server);
+        }
+    });
+    tokio::select! {
+        biased;
+        Ok(opened) = opened => opened,
+        free = pool.next_free(part, settings) => Ok(free),
     }
 }
 
@@ -266,8 +312,8 @@ pub(crate) async fn replica(
             Had::Server(server) if server.incarnation != incarnation => drop(server),
             Had::Server(server) => return Ok(server),
             Had::Place(place) => {
-                let opening = Box::pin(evict::open(worker, account, &pool, here, Part::Replica));
-                let mut server = match opening.await {
+                let opening = open_or_take(worker, (account, settings), place, here, Part::Replica);
+                let server = match Box::pin(opening).await {
                     Ok(server) => server,
                     Err(gone) => {
                         if let Failed::Full(_) = failed(gone, account) {
@@ -277,7 +323,6 @@ pub(crate) async fn replica(
                         return Err(Missed::Away);
                     }
                 };
-                place.fill(&mut server);
                 let meant = server.incarnation == incarnation;
                 return if meant { Ok(server) } else { Err(Missed::Away) };
             }

@@ -6,13 +6,17 @@
 //! startup packet | facts of the session | the client's settings
 //! ```
 
+use std::pin::pin;
 use std::rc::Rc;
 
 use quorate_core::gateway::SynchronousCommit;
 use quorate_core::{NodeId, log_level};
+use quorate_wire::frame::HEADER;
 use tokio::io::AsyncWriteExt;
-use tokio::time::timeout;
+use tokio::sync::{Notify, SemaphorePermit};
+use tokio::time::{sleep, timeout};
 
+use crate::budget::Admission;
 use crate::limits;
 use crate::metrics::counters::count;
 use crate::net::buffered_socket::Io;
@@ -29,6 +33,26 @@ use crate::worker::connect_privilege;
 use crate::worker::thread::Worker;
 use crate::world::Writer;
 
+/// What a connection is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// For clients. Its login waits for locks, as theirs would on a plain server.
+    Pool,
+    /// For a client whose statement can do without it, or must not wait long.
+    Extra,
+    /// For a read of the catalog, for which nobody waits long.
+    Catalog,
+    /// For other short work of the gateway's own.
+    Own,
+}
+
+/// What a login has in its startup packet, beside the account's settings.
+#[derive(Clone, Copy)]
+struct Overrides {
+    raised: Option<SynchronousCommit>,
+    skips_triggers: bool,
+}
+
 /// The connection that is wanted.
 pub(super) struct Setup<'a> {
     pub(super) worker: &'a Worker,
@@ -37,6 +61,7 @@ pub(super) struct Setup<'a> {
     pub(super) here: bool,
     pub(super) part: Part,
     pub(super) settings: &'a Rc<Settings>,
+    pub(super) purpose: Purpose,
 }
 
 /// A connection after its login.
@@ -48,11 +73,14 @@ struct LoggedIn {
 
 impl Setup<'_> {
     pub(super) async fn run(self) -> Result<Box<Server>, Gone> {
-        let dials = self.worker.dials(self.node);
-        let turn = dials.acquire().await;
         count(&self.account.counters.opened);
-        let logged_in = self.connect_above_floor().await;
-        drop(turn);
+        let skips_triggers = matches!(self.purpose, Purpose::Catalog | Purpose::Own)
+            && self.account.may_skip_login_triggers();
+        let mut logged_in = self.connect_above_floor(skips_triggers).await;
+        // The role may be no superuser any more.
+        if skips_triggers && logged_in.as_ref().is_err_and(|gone| !gone.passes()) {
+            logged_in = self.connect_above_floor(false).await;
+        }
         if self.is_far_writer() && matches!(logged_in, Err(Gone::Lost(_))) {
             self.worker.spares.clear();
         }
@@ -62,8 +90,8 @@ impl Setup<'_> {
     }
 
     /// Connects again if the role or the database sets `synchronous_commit` below the floor.
-    async fn connect_above_floor(&self) -> Result<LoggedIn, Gone> {
-        let logged_in = self.connect(None).await?;
+    async fn connect_above_floor(&self, skips_triggers: bool) -> Result<LoggedIn, Gone> {
+        let logged_in = self.connect(Overrides { raised: None, skips_triggers }).await?;
         let floor = self.account.spec().floor;
         let is_below =
             |value: &[u8]| floor != SynchronousCommit::Off && commit_floor::is_below(value, floor);
@@ -79,43 +107,65 @@ impl Setup<'_> {
             floor.as_str()
         );
         drop(logged_in);
-        self.connect(Some(floor)).await
+        self.connect(Overrides { raised: Some(floor), skips_triggers }).await
     }
 
-    async fn connect(&self, raised: Option<SynchronousCommit>) -> Result<LoggedIn, Gone> {
+    async fn connect(&self, overrides: Overrides) -> Result<LoggedIn, Gone> {
         let Self { worker, node, .. } = *self;
+        let dials = worker.dials(node);
+        let turn = dials.turns.acquire().await.ok();
         let far = match self.part {
             _ if self.here => None,
             Part::Writer(_) => Some(worker.spares.stream(&*worker.world, node).await),
             Part::Replica => Some(worker.world.dial(node).await),
         };
-        let login = Box::pin(self.log_in(far.transpose().map_err(Gone::Lost)?, raised));
-        let logged_in = match self.part {
-            Part::Writer(_) => worker.patience.within(login).await,
-            // A read can go to another server.
-            Part::Replica => timeout(limits::OPEN_WAIT, login).await,
+        let (far, reached) = (far.transpose().map_err(Gone::Lost)?, Notify::new());
+        let mut login = Box::pin(in_turn(turn, Box::pin(self.log_in(far, overrides, &reached))));
+        // A login that is given up keeps its process until it gets its lock.
+        let is_patient = matches!(self.purpose, Purpose::Pool | Purpose::Catalog);
+        let until_reached = async {
+            tokio::select! {
+                logged_in = &mut login => Some(logged_in),
+                () = reached.notified(), if is_patient && self.part != Part::Replica => None,
+            }
         };
-        logged_in.map_err(|_| self.late("answer"))?
+        let logged_in = match self.part {
+            Part::Writer(_) => worker.patience.within(until_reached).await,
+            // A read can go to another server.
+            Part::Replica => timeout(limits::OPEN_WAIT, until_reached).await,
+        };
+        match logged_in.map_err(|_| self.late("answer"))? {
+            Some(logged_in) => logged_in,
+            None => login.await,
+        }
     }
 
     async fn log_in(
         &self,
         far: Option<BoxStream>,
-        raised: Option<SynchronousCommit>,
+        overrides: Overrides,
+        reached: &Notify,
     ) -> Result<LoggedIn, Gone> {
-        let Self { worker, account, node, here, part, settings } = *self;
-        let (io, fence) = self.socket(far).await?;
+        let Self { worker, account, node, here, part, settings, .. } = *self;
+        let (io, fence, admission) = self.socket(far).await?;
         // The connection counts as opened before its first query: if a setting changes during the
         // login, the connection is replaced, too.
         let began = worker.now();
-        let startup = account.startup(part == Part::Replica, raised);
+        let mut startup = account.startup(part == Part::Replica, overrides.raised);
+        if overrides.skips_triggers {
+            startup.set("event_triggers", "off");
+        }
         let query = facts_query(part);
         let send_ahead = |server: &mut Server| {
             server.send_ahead(query.clone());
             server.apply_ahead(settings);
         };
-        let server = Server::open(io, (node, part, fence), &startup, here, began, send_ahead);
+        let server =
+            Server::open(io, (node, part, fence), &startup, here, began, send_ahead, || {
+                reached.notify_one()
+            });
         let mut server = Box::new(server.await?);
+        server.admission = admission;
         worker.follow(&server);
         // Not repeated after an error, because it would then show the client's settings.
         let facts = match server.is_ahead() && part != Part::Replica {
@@ -134,10 +184,13 @@ impl Setup<'_> {
         Ok(LoggedIn { server, facts })
     }
 
-    async fn socket(&self, far: Option<BoxStream>) -> Result<(Io, Option<Fence>), Gone> {
+    async fn socket(
+        &self,
+        far: Option<BoxStream>,
+    ) -> Result<(Io, Option<Fence>, Option<Admission>), Gone> {
         if let Some(mut far) = far {
             far.write_all(&stream_header::session(self.part)).await?;
-            return Ok((Io::Far(far), None));
+            return Ok((Io::Far(far), None, None));
         }
         let Some(local) = self.worker.world.local() else {
             return Err(Gone::Lost("there is no PostgreSQL on this node".into()));
@@ -145,7 +198,10 @@ impl Setup<'_> {
         let Some(fence) = Fence::as_meant(&local, self.part) else {
             return Err(Gone::Lost(format!("{} answers no clients now", self.node)));
         };
-        Ok((Io::Local(LocalStream::connect(&local.socket).await?), Some(fence)))
+        let admission = local.admit(&*self.worker.world, &self.account.user).await;
+        let admission =
+            admission.map_err(|full| Gone::Refused(full.encode().freeze().slice(HEADER..)))?;
+        Ok((Io::Local(LocalStream::connect(&local.socket).await?), Some(fence), Some(admission)))
     }
 
     fn check_writer(&self, server: &mut Server, facts: &Answer) -> Result<(), Gone> {
@@ -163,6 +219,7 @@ impl Setup<'_> {
         }
         server.quiet = facts.column(0, 0).is_some_and(hidden_warnings::hides);
         let (catalog, database) = (&self.account.catalog.shared, facts.number(0, 4));
+        server.database = database;
         if catalog.state().database != database {
             catalog.change(|state| state.database = database);
         }
@@ -191,6 +248,16 @@ impl Setup<'_> {
     fn late(&self, what: &str) -> Gone {
         Gone::Lost(format!("{} did not {what} in time", self.node))
     }
+}
+
+/// A slow login gives up its turn, because a lock in its database must not delay logins to others.
+async fn in_turn<T>(turn: Option<SemaphorePermit<'_>>, login: impl Future<Output = T>) -> T {
+    let mut login = pin!(login);
+    tokio::select! {
+        logged_in = &mut login => return logged_in,
+        () = sleep(limits::LOGIN_BLOCKED) => drop(turn),
+    }
+    login.await
 }
 
 /// The first query of a session.

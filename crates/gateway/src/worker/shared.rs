@@ -24,6 +24,7 @@ use crate::worker::answers::{SilentThread, collect};
 use crate::worker::clients::{ClientSnapshot, Selection, Terminated};
 use crate::worker::console_command;
 use crate::worker::drain::Remaining;
+use crate::worker::pulse::Pulses;
 use crate::worker::thread::Worker;
 use crate::world::World;
 
@@ -50,6 +51,7 @@ pub(crate) struct Shared {
     pub(crate) held: Arc<AtomicUsize>,
     pub(crate) census: Arc<Census>,
     pub(crate) shortages: Shortages,
+    pub(crate) pulses: Pulses,
     pub(crate) replicating: replication_places::Places,
     pub(crate) periods: Periods,
     random: ring::rand::SystemRandom,
@@ -103,6 +105,7 @@ impl Shared {
             held: Arc::default(),
             census: Arc::default(),
             shortages: Shortages::default(),
+            pulses: Pulses::new(threads),
             replicating: replication_places::Places::default(),
             periods: Periods::default(),
             random,
@@ -149,6 +152,7 @@ impl Shared {
         view.draining.is_none()
             && view.cut_off.is_none()
             && !self.is_closed()
+            && !self.pulses.is_any_silent()
             && !self.stopping.load(Ordering::SeqCst)
             && self.clients.load(Ordering::Relaxed) < clients_max
             && self.connections.load(Ordering::Relaxed) < connections_max

@@ -14,8 +14,9 @@ use crate::nodes::remote;
 use crate::pool::replication_places;
 use crate::pool::server::Linked;
 use crate::worker::handle::{Handle, State};
+use crate::worker::setup::Purpose;
 use crate::worker::thread::Worker;
-use crate::worker::{cancel, connect};
+use crate::worker::{cancel, evict};
 
 pub(crate) use crate::nodes::clients::Signal;
 
@@ -116,8 +117,9 @@ pub(crate) async fn terminate(worker: &Rc<Worker>, handle: &Handle) -> bool {
 /// Terminates a server process with its own role's rights. A commit that waits for standbys is left
 /// alone, because the writer would show it too early.
 async fn end_process(worker: &Rc<Worker>, handle: &Handle, linked: &Linked) -> Option<bool> {
-    let at = (linked.node, linked.here);
-    let mut server = connect::open(worker, &handle.account, at, linked.part).await.ok()?;
+    let (account, pool) = (&handle.account, handle.account.pool(linked.node));
+    let mut server =
+        evict::open(worker, account, &pool, linked.here, linked.part, Purpose::Own).await.ok()?;
     let sql = format!(
         "SELECT bool_and(pg_terminate_backend(pid, {})) IS NOT FALSE FROM pg_stat_activity \
          WHERE pid = {} AND wait_event IS DISTINCT FROM 'SyncRep'",

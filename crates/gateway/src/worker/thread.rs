@@ -21,7 +21,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::floors::Floors;
 use crate::limits;
 use crate::nodes::journals::Journals;
-use crate::nodes::lookups::Lookups;
+use crate::nodes::lookups::{self, Lookups};
 use crate::nodes::spares::Spares;
 use crate::nodes::wal_waits::WalWaits;
 use crate::patience::Patience;
@@ -30,10 +30,11 @@ use crate::pool::accounts::Accounts;
 use crate::pool::server::{ConnectionControl, Part, Server};
 use crate::pool::thread_share::Share;
 use crate::protocol::prepared_statements::Statements;
+use crate::worker::connect::Dials;
 use crate::worker::handle::{Handle, State};
 use crate::worker::replay::Replays;
 use crate::worker::shared::Shared;
-use crate::worker::{catalog_reads, connect, cut_off, drain};
+use crate::worker::{catalog_reads, connect, cut_off, drain, evict};
 use crate::world::{Found, View, World};
 
 /// A cached role lookup and its time.
@@ -66,7 +67,7 @@ pub(crate) struct Worker {
     next_client: Cell<u32>,
     /// Places for connections being opened to each server. So a new writer is not flooded, and a
     /// silent server does not delay connections to others.
-    dials: RefCell<HashMap<NodeId, Rc<Semaphore>>>,
+    dials: RefCell<HashMap<NodeId, Rc<Dials>>>,
     pub(crate) spares: Spares,
     /// The deadline for logins to the writer.
     pub(crate) patience: Patience,
@@ -96,6 +97,8 @@ pub(crate) struct Worker {
     pub(crate) floors: Floors,
     pub(crate) journals: Rc<Journals>,
     pub(crate) other_gateways: Lookups,
+    /// Places for questions about a transaction's WAL: as many as need no new streams.
+    pub(crate) wal_questions: Semaphore,
     pub(crate) wal_waits: WalWaits,
     pub(crate) replays: Replays,
     spare: Cell<BytesMut>,
@@ -141,6 +144,7 @@ impl Worker {
             floors: Floors::default(),
             journals: Rc::default(),
             other_gateways: Lookups::default(),
+            wal_questions: Semaphore::new(lookups::KEPT_MAX),
             wal_waits: WalWaits::default(),
             replays: Replays::default(),
             spare: Cell::default(),
@@ -249,9 +253,8 @@ impl Worker {
     }
 
     /// Places for connections that are being opened to a server.
-    pub(crate) fn dials(&self, node: NodeId) -> Rc<Semaphore> {
-        let places = || Rc::new(Semaphore::new(limits::DIALS_MAX));
-        Rc::clone(self.dials.borrow_mut().entry(node).or_insert_with(places))
+    pub(crate) fn dials(&self, node: NodeId) -> Rc<Dials> {
+        Rc::clone(self.dials.borrow_mut().entry(node).or_default())
     }
 
     /// A number for a new client.
@@ -352,12 +355,14 @@ impl Worker {
             (holds && !self.lacks_groups(found)).then(|| found.clone())
         };
         // While the writer changes, there may be no server that answers.
-        let until = self.now() + self.view().wanted.hold_ms.min(limits::ROLE_WAIT_MS);
+        let began = self.now();
+        let until = began + self.view().wanted.hold_ms.min(limits::ROLE_WAIT_MS);
         let mut tries = 0;
         loop {
             if let Some(found) = known() {
                 return Ok(found);
             }
+            let tried = self.now();
             let answer = {
                 // Anybody can cause lookups. And clients that reconnect together often need the
                 // same one.
@@ -381,11 +386,20 @@ impl Worker {
             };
             match answer {
                 Ok(found) if !self.lacks_groups(&found) => return Ok(found),
-                late if self.now() >= until => return late,
+                late if self.now() >= until && !self.awaits_lock(began, tried) => return late,
                 _ => self.changed(self.pause(tries)).await,
             }
             tries += 1;
         }
+    }
+
+    /// Whether a lookup whose last try has failed most likely waits for a lock on a living writer.
+    /// PostgreSQL's own login would wait for that, too.
+    pub(crate) fn awaits_lock(&self, began: u64, tried: u64) -> bool {
+        let (view, now) = (self.view(), self.now());
+        view.writer.is_some_and(|writer| !view.silent.contains(&writer.node))
+            && now >= tried + limits::LOOKUP_SLOW_MS
+            && Duration::from_millis(now - began) < limits::LOOKUP_WAIT
     }
 
     /// Asks for a role; gives up when the writer changes.
@@ -505,6 +519,9 @@ impl Worker {
             let now = self.now();
             let held = self.holds_pinned();
             self.coarse.set(now);
+            if let Some(shared) = self.shared.upgrade() {
+                shared.pulses.beat(self.index);
+            }
             self.spares.expire();
             if self.is_draining() {
                 drain::nudge(&self);
@@ -535,6 +552,9 @@ impl Worker {
             if ticks.is_multiple_of(limits::TICKS_PER_LOOK) {
                 self.accounts.borrow_mut().sweep(now);
                 catalog_reads::refresh(&self);
+                if self.index == 0 {
+                    evict::keep_budget(&self);
+                }
                 connect::fill(&self);
                 if let Some(shared) = self.shared.upgrade() {
                     shared.shortages.update(self.index, &self.accounts(), now);

@@ -103,6 +103,7 @@ pub(crate) struct Cluster {
     pub(crate) ceiling: Arc<Ceiling>,
     pub(crate) commits: Mutex<Option<Arc<Commits>>>,
     pub(crate) line: Arc<Line>,
+    pub(crate) budget: Arc<quorate_gateway::Budget>,
     admin: Client,
 }
 
@@ -432,6 +433,7 @@ impl Door {
             ceiling: Arc::default(),
             commits: Mutex::default(),
             line: Arc::default(),
+            budget: Arc::default(),
             admin,
         });
         let town = |local, others| Town {
@@ -760,6 +762,7 @@ fn local(socket: PathBuf, gate: Arc<Gate>, reads: Arc<Gate>, cluster: &Cluster) 
         senders,
         ceiling: Arc::clone(&cluster.ceiling),
         commits: None,
+        budget: Arc::clone(&cluster.budget),
     }
 }
 

@@ -23,6 +23,7 @@ mod fresh;
 mod full;
 mod governed;
 mod line;
+mod locked_catalogs;
 mod log;
 mod login_warnings;
 mod logins;

@@ -6,6 +6,7 @@
 //! queries.
 
 mod access;
+mod activity;
 mod analyze;
 mod archive;
 mod backends;

@@ -1,7 +1,9 @@
-//! Reports the gateway's pools that lack server connections, or a choice about lost work.
+//! Reports a gateway that does not answer, and pools that lack server connections or a choice about
+//! lost work.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorate_agent::Node;
@@ -19,6 +21,9 @@ const AREA: &str = "gateway";
 /// Pools that a node reports. A full server concerns all pools, whose findings would displace others.
 const POOLS_MAX: usize = 3;
 
+/// Pause between two checks of the gateway's threads.
+const THREADS_EVERY: Duration = Duration::from_secs(1);
+
 pub(crate) struct Pools {
     node: Arc<Node>,
     meter: OnceLock<Meter>,
@@ -31,7 +36,13 @@ impl Pools {
 
     /// Begins to report on this gateway.
     pub(crate) fn watch(&self, meter: Meter) {
-        self.meter.get_or_init(|| meter);
+        let meter = self.meter.get_or_init(|| meter).clone();
+        quorate_tasks::spawn("gateway-watch", async move {
+            loop {
+                quorate_tasks::tick(THREADS_EVERY).await;
+                meter.check_threads();
+            }
+        });
     }
 }
 
@@ -46,7 +57,9 @@ impl Subsystem for Pools {
         let mut all = self.meter.get().map(Meter::shortages).unwrap_or_default();
         all.sort_by_key(|short| std::cmp::Reverse((short.pinned, short.waiting)));
         let short = all.iter().take(POOLS_MAX).map(|short| finding(self.node.parts.me, short));
-        short.chain(lost_work_unchosen(&self.node)).collect()
+        let is_silent = self.meter.get().is_some_and(Meter::has_silent_thread);
+        let silent = is_silent.then(|| silent(self.node.parts.me));
+        silent.into_iter().chain(short).chain(lost_work_unchosen(&self.node)).collect()
     }
 
     fn metrics(&self, _: &ClusterStatus, _: &mut Out<'_>) -> fmt::Result {
@@ -56,6 +69,15 @@ impl Subsystem for Pools {
     fn panel<'a>(&'a self, _: &'a Api, _: &'a ClusterStatus) -> BoxFuture<'a, Option<Panel>> {
         Box::pin(async { None })
     }
+}
+
+fn silent(gateway: NodeId) -> Finding {
+    let sentence =
+        format!("a thread of the gateway of {gateway} stands still, so its clients get no answers");
+    Finding::new(AREA, "gateway-silent", sentence)
+        .about(gateway)
+        .severity(Severity::Critical)
+        .remedy("Send clients to other nodes. Check the host's memory, and restart Quorate there")
 }
 
 /// The writer's node reports this once all nodes are upgraded: until then, the choice is rejected.

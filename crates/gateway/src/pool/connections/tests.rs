@@ -23,6 +23,8 @@ fn server(place: Place) -> Box<Server> {
     let linked =
         Linked { control: reins_of, key: key.clone(), node, here: false, part: PART, opened: 0 };
     Box::new(Server {
+        admission: None,
+        database: None,
         warnings: Default::default(),
         end: End::new(Io::Far(Box::new(io))),
         ahead: Default::default(),

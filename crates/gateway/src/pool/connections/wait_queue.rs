@@ -12,6 +12,7 @@ use crate::pool::server::{Part, Server};
 use crate::protocol::settings::Settings;
 
 /// A client that waits for a connection.
+#[derive(Default)]
 pub(super) struct Waiter {
     given: Cell<Option<Given>>,
     task_waker: TaskWaker,
@@ -84,6 +85,36 @@ impl Pool {
         }
     }
 
+    /// The next connection that is free, for a client whose own login is slow.
+    pub(crate) async fn next_free(
+        self: &Rc<Self>,
+        part: Part,
+        settings: &Rc<Settings>,
+    ) -> Box<Server> {
+        while self.part.get() == Some(part) {
+            if let Some(server) = self.ready(part, settings, true) {
+                return server;
+            }
+            let waiter = Rc::<Waiter>::default();
+            self.logging_in.borrow_mut().retain(|other| !other.gone.get());
+            self.logging_in.borrow_mut().push_back(Rc::clone(&waiter));
+            match Waiting(&waiter, self).await {
+                Given::Server(server) if server.part == part => return server,
+                _ => {}
+            }
+        }
+        // The server's role has changed, which ends the login too.
+        std::future::pending().await
+    }
+
+    /// Whether a slow login is left for one more client. Otherwise, behind a lock, two clients would fill
+    /// their pool with blocked logins, for which other pools lose connections that still work.
+    pub(super) fn has_unclaimed_login(&self) -> bool {
+        let slow = self.slow_logins.get();
+        let claimed = self.logging_in.borrow().iter().filter(|it| !it.gone.get()).count();
+        slow > claimed && slow - claimed > self.counts().2
+    }
+
     /// Puts a client into the queue, before those that began to wait later.
     fn queue_up(&self, waiter: &Rc<Waiter>) {
         let mut waiting = self.waiting.borrow_mut();
@@ -103,7 +134,10 @@ impl Pool {
             return;
         }
         loop {
-            let Some(waiter) = self.waiting.borrow_mut().pop_front() else { break };
+            let first = server.as_ref().and_then(|_| self.logging_in.borrow_mut().pop_front());
+            let Some(waiter) = first.or_else(|| self.waiting.borrow_mut().pop_front()) else {
+                break;
+            };
             if waiter.gone.get() {
                 continue;
             }

@@ -44,6 +44,11 @@ impl Answer {
         self.has_code("57014")
     }
 
+    /// Whether `lock_timeout` has ended it.
+    pub(crate) fn is_locked_out(&self) -> bool {
+        self.has_code("55P03")
+    }
+
     /// Whether it failed with this SQLSTATE.
     pub(crate) fn has_code(&self, code: &str) -> bool {
         let fields = self.error.as_ref().and_then(|body| Fields::parse(body).ok());

@@ -5,12 +5,8 @@ use std::io::{self, Write};
 
 use quorate_core::visible;
 
-/// Standard error. The caller must write each record with a single call.
-pub(super) fn stderr() -> impl Write {
-    Lines(io::stderr())
-}
-
-struct Lines<W>(W);
+/// The caller must write each record with a single call.
+pub(super) struct Lines<W>(pub(super) W);
 
 impl<W: Write> Write for Lines<W> {
     fn write(&mut self, record: &[u8]) -> io::Result<usize> {

@@ -1,0 +1,39 @@
+//! The logins that the gateway makes for itself.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use quorate_e2e::wire::Session;
+use quorate_e2e::workload::Login;
+use quorate_e2e::{Cluster, needs};
+
+use crate::ended_waits::session;
+
+#[test]
+#[ignore = "long, pg18"]
+fn the_gateways_own_logins_run_no_login_trigger() -> Result<()> {
+    let mut cluster = Cluster::of(1).postgres_bin("n1", &needs::pg18()?).start()?;
+    session(&cluster, "n1")?.simple("CREATE DATABASE shop")?.ok()?;
+    let login = Login { database: "shop".to_owned(), ..cluster.login().clone() };
+    let gateway = cluster.node("n1")?.gateway();
+    let trigger = "CREATE TABLE logins (pid int);
+        CREATE FUNCTION note() RETURNS event_trigger LANGUAGE plpgsql AS $$BEGIN
+            IF current_setting('quorate.token', true) IS NOT NULL THEN
+                INSERT INTO public.logins VALUES (pg_backend_pid());
+            END IF;
+        END$$;
+        CREATE EVENT TRIGGER note ON login EXECUTE FUNCTION note()";
+    cluster.apply("n1", "[gateway.pool]\nsize = 1")?;
+    Session::open(gateway, &login)?.simple(trigger)?.ok()?;
+    cluster.stop_quorate("n1")?;
+    cluster.restart("n1")?;
+    cluster.wait_writer()?;
+    // The first statement begins a read of the catalog, on a connection that closes afterwards.
+    let mut client = Session::open(gateway, &login)?;
+    client.value("SELECT count(*) FROM logins")?;
+    sleep(Duration::from_secs(2));
+    let logins = client.value("SELECT count(*) FROM logins")?;
+    ensure!(logins == "1", "{logins} logins ran the trigger");
+    Ok(())
+}

@@ -4,6 +4,7 @@
 //! a connection of its own, so that none delays the probe.
 
 mod access;
+mod activity;
 mod analyze;
 mod archive;
 mod backends;

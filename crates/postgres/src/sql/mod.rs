@@ -201,7 +201,8 @@ impl Admin {
     /// # Errors
     /// [`Error::Connect`].
     pub async fn warm(&self) -> Result<(), Error> {
-        for pool in [&self.marker, &self.flushes, &self.questions, &self.slow, &self.logins] {
+        let Self { marker, flushes, questions, slow, logins, snapshots, .. } = self;
+        for pool in [marker, flushes, questions, slow, logins, snapshots] {
             pool.warm().await?;
         }
         Ok(())

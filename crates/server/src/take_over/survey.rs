@@ -237,6 +237,11 @@ fn check_applications(facts: &Facts, report: &mut Report) {
         "PostgreSQL sees only the gateway, so inet_client_addr() and system_user are NULL, and \
          pg_stat_ssl shows no TLS: look at audit triggers and policies",
     );
+    report.add(
+        Kind::Differs,
+        "Quorate reserves 14 of max_connections for itself: raise that setting if nearly all \
+         clients are busy at once, or keep session state",
+    );
     if !facts.hasty.is_empty() {
         let names = some(&facts.hasty);
         let text = format!(

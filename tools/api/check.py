@@ -95,18 +95,27 @@ CHECKS = [
 # The function `access` checks the same for every route.
 WRONG_TOKENS = 10
 
-# These cannot succeed: the demo has no slots, streams, shards or archive, it is no region, and no
+# Tested again with an archive and a stream. Without the two routes that would replace the database,
+# or connect to random hosts.
+EQUIPPED = [
+    "/api/backups", "/api/backups/flush", "/api/backups/point", "/api/backups/expire",
+    "/api/backups/keep", "/api/backups/progress", "/api/streams", "/api/streams/rotate",
+    "/api/streams/add", "/api/streams/parked", "/api/slots/lag",
+]
+# After those, one at a time, because each ends something that the others need.
+UNEQUIPPING = ["/api/streams/reset", "/api/streams/drop", "/api/backups/new-folder"]
+
+# These cannot succeed: the demo has no slots of consumers and no shards, it is no region, and no
 # drill is running then.
 NEVER_SUCCEED = [
     *SKIPPED,
-    *HARMLESS["do nothing without an archive"],
-    *(path for path in HARMLESS["do nothing without a stream"] if path != "/api/streams"),
+    "/api/backups/replace", "/api/streams/webhook",
     *(path for path in HARMLESS["do nothing without shards"] if path != "/api/shards"),
     *HARMLESS["do nothing without an upgrade or a copy"],
     *HARMLESS["do nothing unless the cluster is a region"],
     "/api/lead/return", "/api/follow", "/api/follow/forget", "/api/follow/copy",
     "/api/follow/remove",
-    "/api/slots/lag", "/api/slots/drop", "/api/slots/ack", "/api/drill/abort", "/api/drill/fault",
+    "/api/slots/drop", "/api/slots/ack", "/api/drill/abort", "/api/drill/fault",
     "/api/drill/stage",
 ]
 
@@ -304,9 +313,44 @@ def set_example(args: argparse.Namespace, path: str, **fields: object) -> None:
     """Fits the example of a route's request to the cluster. Schemathesis sends each example."""
     file = args.work / "strict.json"
     description = json.loads(file.read_text())
-    body = description["paths"][path]["post"]["requestBody"]
-    body["content"]["application/json"]["example"].update(fields)
+    route = description["paths"][path]
+    if "post" in route:
+        route["post"]["requestBody"]["content"]["application/json"]["example"].update(fields)
+    else:
+        for parameter in route["get"]["parameters"]:
+            if parameter["name"] in fields:
+                parameter["example"] = fields[parameter["name"]]
     file.write_text(json.dumps(description))
+
+
+def equip(args: argparse.Namespace, writer: Node) -> None:
+    """Gives the cluster an archive with a backup, and the stream that the examples name."""
+    password = (args.dir / "n1/superuser.password").read_text().strip()
+    tables = "CREATE TABLE orders (id int PRIMARY KEY); CREATE TABLE items (id int PRIMARY KEY)"
+    psql = ["psql", "-Xq", "-h", "127.0.0.1", "-p", str(args.port), "-U", "postgres", "-c", tables]
+    subprocess.run(psql, env={**os.environ, "PGPASSWORD": password}, check=True)
+    (args.dir / "archive").mkdir()
+    version = writer.get("/api/config")[-1]
+    document = {**version["document"], "archive": {"to": str(args.dir / "archive")}}
+    stream = {"name": "search", "database": "postgres", "tables": [{"name": "orders"}],
+              "owner": "tests", "max_bytes": 10**9}
+    for path, body in [
+        ("/api/config", {"expect_version": version["version"], "document": document}),
+        ("/api/streams/create", stream),
+        ("/api/backups", {}),
+    ]:
+        status, _, answer = writer.act(path, body)
+        if status >= 300:
+            problem(f"cannot equip the cluster: {path} returns {status}: {answer}")
+    began = time.monotonic()
+    while not (backups := writer.get("/api/backups").get("backups")):
+        if time.monotonic() - began > RECOVERY_SECONDS:
+            sys.exit(f"the cluster has no backup after {RECOVERY_SECONDS} s")
+        time.sleep(1)
+    tomorrow = int(time.time() + 86400) * 1000
+    set_example(args, "/api/backups/keep", backup=backups[0]["id"], until=tomorrow)
+    slot = next(iter(writer.get("/api/config")[-1]["document"]["slots"]))
+    set_example(args, "/api/slots/lag", name=slot, node=writer.name)
 
 
 def writer_first(nodes: list[Node]) -> list[Node]:
@@ -347,6 +391,9 @@ def main():
     recover(nodes, document)
     counted += fuzz(args, "harmless routes", writer_first(nodes)[0], harmless, args.examples)
     counted += fuzz(args, "forwarded routes", writer_first(nodes)[1], FORWARDED, args.examples)
+    equip(args, writer_first(nodes)[0])
+    for paths in [EQUIPPED, *([path] for path in UNEQUIPPING)]:
+        counted += fuzz(args, "an archive and a stream", writer_first(nodes)[0], paths, few)
     access(n3, description)
     writer = n1.get("/api/status")["writer"]
     standby = next(node.name for node in (n3, n1) if node.name != writer)

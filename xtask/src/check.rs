@@ -54,8 +54,10 @@ const EARLY_RETURN: &str =
 /// Runs every check; changes nothing.
 pub fn check() -> Result<()> {
     run(&["cargo", "fmt", "--all", "--check"], &[])?;
-    run(&["cargo", "clippy", "--workspace", "--all-targets", "--", "-D", "warnings"], &[])?;
-    // Only the plain `cargo xtask test` builds without object stores and encryption.
+    let clippy =
+        ["cargo", "clippy", "--workspace", "--all-targets", "--features=quorate-e2e/bench"];
+    run(&[&clippy[..], &["--", "-D", "warnings"]].concat(), &[])?;
+    // Only the README's two commands build without object stores and encryption.
     run(&["cargo", "check", "--workspace", "--all-targets", "--no-default-features"], &[])?;
     fuzz::check()?;
     let root = root()?;

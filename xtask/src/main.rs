@@ -3,6 +3,8 @@
 // In a binary, `pub` can only mean "for the other modules".
 #![allow(unreachable_pub)]
 
+use std::process::ExitCode;
+
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
@@ -49,7 +51,7 @@ enum Command {
     Release(release::Release),
     /// Build the Debian package, into target/package. Installs dpkg-dev if it is missing.
     Package(package::Package),
-    /// Run the tests. Installs PostgreSQL if it is missing.
+    /// Run the quick tests, or more. Installs PostgreSQL if it is missing.
     Test(test::Test),
     /// Run all tests on PostgreSQL 18, and those of failover and the gateway on 15 to 17 too.
     ///
@@ -113,8 +115,19 @@ enum Command {
     },
 }
 
-fn main() -> Result<()> {
-    match Cli::parse().command {
+fn main() -> ExitCode {
+    match perform(Cli::parse().command) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            // With `RUST_BACKTRACE`, returning the error would bury it under this program's frames.
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn perform(command: Command) -> Result<()> {
+    match command {
         Command::Demo { args } => run::demo(&args),
         Command::Release(options) => release::release(&options),
         Command::Package(options) => package::package(&options),

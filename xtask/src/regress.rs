@@ -169,7 +169,7 @@ fn make(source: &Path) -> Result<()> {
     run(&["sh", "-c", script, "sh", &dir], &[])
 }
 
-/// Prints a summary, and fails if a test differs that is not in [`BY_DESIGN`].
+/// Prints a summary, and fails unless exactly the tests in [`BY_DESIGN`] differ.
 fn judge(summary: &str, diffs: &Path) -> Result<()> {
     let lines = || summary.lines().filter(|line| line.contains(" ... "));
     let name = |line: &str| {
@@ -185,6 +185,9 @@ fn judge(summary: &str, diffs: &Path) -> Result<()> {
         failed.iter().filter(|f| BY_DESIGN.iter().all(|(test, _)| test != f)).collect();
     ensure!(lines().count() > 0, "no test ran");
     ensure!(defects.is_empty(), "{defects:?} differ, which is a defect: see {}", diffs.display());
+    let excused = BY_DESIGN.iter().map(|(test, _)| *test);
+    let unused: Vec<_> = excused.filter(|test| failed.iter().all(|f| f != test)).collect();
+    ensure!(unused.is_empty(), "{unused:?} no longer differ: remove them from BY_DESIGN");
     Ok(())
 }
 
@@ -196,7 +199,9 @@ mod tests {
     fn a_difference_is_a_defect_unless_it_is_by_design() {
         let diffs = Path::new("regression.diffs");
         let ok = "test test_setup                   ... ok          405 ms\n";
-        let known = "     sysviews                     ... FAILED     3073 ms\n";
+        let known =
+            &BY_DESIGN.map(|(test, _)| format!("     {test} ... FAILED  3073 ms\n")).concat();
+        assert!(judge(ok, diffs).is_err(), "an unused excuse would hide a later defect");
         let other = "     numeric                      ... FAILED     3073 ms\n";
         assert!(judge(&[ok, known].concat(), diffs).is_ok());
         assert!(judge(&[ok, known, other].concat(), diffs).is_err());

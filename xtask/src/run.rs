@@ -9,14 +9,23 @@ use crate::setup::{
 use crate::{attack_drivers, drivers};
 
 /// The command that builds and runs the benchmarks.
-pub const BENCH: [&str; 8] =
-    ["cargo", "run", "--release", "-p", "quorate-e2e", "--bin", "quorate-bench", "--"];
+pub const BENCH: [&str; 9] = [
+    "cargo",
+    "run",
+    "--release",
+    "-p",
+    "quorate-e2e",
+    "--features=bench",
+    "--bin",
+    "quorate-bench",
+    "--",
+];
 
 /// `cargo xtask demo`.
 pub fn demo(args: &[String]) -> Result<()> {
     postgresql()?;
     // A debug build: a release takes several minutes longer.
-    let program = build(false)?.display().to_string();
+    let program = crate::test::build_program()?.display().to_string();
     let default = ["--hurt", "--seconds", "40"].map(str::to_owned);
     let args = if args.is_empty() { &default[..] } else { args };
     let mut words = vec![program.as_str(), "demo"];

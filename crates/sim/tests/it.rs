@@ -29,7 +29,7 @@ fn every_kind_of_fault_occurs() {
 
 /// `cargo xtask sim` runs more histories.
 #[test]
-#[ignore = "long"]
+#[ignore = "long, optimized"]
 fn histories_pass_all_checks() {
     // In the last history a writer is cut off while it begins to serve. It continues with this
     // after another writer serves.
@@ -47,6 +47,7 @@ fn an_asynchronous_writer_without_its_promise_file_needs_an_operator() {
 }
 
 #[test]
+#[ignore = "optimized"]
 fn the_scenarios_in_the_repository_pass() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scenarios");
     let mut played = 0;
@@ -78,6 +79,7 @@ fn a_scenario_with_a_false_expectation_fails() {
 /// Without a rule a check fails that passes with it. Each rule has a seed from which this happens
 /// within a few histories. `quorate-sim --flaw` finds others.
 #[test]
+#[ignore = "optimized"]
 fn every_missing_rule_makes_a_check_fail() {
     let known = |flaw: Flaw| match flaw {
         Flaw::None | Flaw::ReleasedUnflushed | Flaw::TailUnreported | Flaw::TailUnreplayed => {
@@ -120,6 +122,7 @@ const OF_THE_OVERLAP: [(Flaw, &str); 3] = [
 ];
 
 #[test]
+#[ignore = "optimized"]
 fn the_overlapped_flush_needs_each_of_its_rules() {
     for (flaw, faults) in OF_THE_OVERLAP {
         let text =
@@ -137,6 +140,7 @@ fn the_overlapped_flush_needs_each_of_its_rules() {
 }
 
 #[test]
+#[ignore = "optimized"]
 fn a_failure_is_reduced_to_the_steps_it_needs() {
     let seeds = 1..200;
     let failing = seeds
@@ -158,6 +162,7 @@ fn a_failure_is_reduced_to_the_steps_it_needs() {
 }
 
 #[test]
+#[ignore = "optimized"]
 fn fresh_reads_are_never_stale() {
     let mut on_replicas = 0;
     for seed in 0..1000 {
@@ -169,6 +174,7 @@ fn fresh_reads_are_never_stale() {
 }
 
 #[test]
+#[ignore = "optimized"]
 fn fresh_reads_need_each_of_their_safeguards() {
     for safeguard in Safeguard::ALL {
         let is_caught = (0..1000).any(|seed| fresh_reads::run(seed, Some(safeguard)).stale > 0);

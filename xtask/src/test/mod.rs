@@ -27,6 +27,7 @@ mod jobs;
 pub mod mark;
 mod needs;
 mod plan;
+mod quick;
 pub mod release_check;
 mod rerun;
 mod results;
@@ -35,20 +36,29 @@ mod suites;
 mod templates;
 mod times;
 
+/// The feature `sabotage` lets tests switch off a safety mechanism, to show that other tests would
+/// notice its absence.
+const BUILD: [&str; 3] = ["cargo", "build", "--features=quorate/sabotage"];
+/// The libraries for object stores and encryption take 70 processor seconds to compile.
+const WITHOUT_STORES: &str = "--no-default-features";
+
 /// The highest nice value.
 const LOWEST_PRIORITY: i32 = 19;
 
 /// Options of `cargo xtask test`.
 #[derive(Debug, Args)]
 pub struct Test {
-    /// Skip the end-to-end tests.
+    /// Run every test that is not long, with the models and the simulator.
     #[arg(long)]
-    quick: bool,
+    all: bool,
+    /// Skip the end-to-end tests.
+    #[arg(long, alias = "quick")]
+    no_clusters: bool,
     /// Run all tests, or all tests of one area. Adds the long tests, upgrades,
     /// the fuzzers' seeds, drivers, object stores and encryption.
     #[arg(long, value_name = "AREA")]
     soak: Option<Option<Area>>,
-    /// Add the upgrade tests, and then groups of long tests until this time is used, as CI does.
+    /// Run `--all`, the upgrade tests, and then groups of long tests until this time is used, as CI does.
     /// The areas that the newest commits changed come first.
     #[arg(long, value_name = "MINUTES")]
     budget: Option<u32>,
@@ -73,10 +83,12 @@ pub struct Test {
 
 impl Test {
     fn selection(&self) -> Selection<'_> {
+        let has_long = self.soak.is_some() || self.budget.is_some() || self.only.is_some();
         Selection {
-            has_long: self.soak.is_some() || self.budget.is_some() || self.only.is_some(),
+            has_long,
+            has_slow: has_long || self.all,
             has_units: self.only.is_none(),
-            has_end_to_end: !self.quick,
+            has_end_to_end: !self.no_clusters,
             area: self.soak.flatten(),
             only: self.only.as_deref(),
         }
@@ -114,6 +126,9 @@ fn steps(options: &Test, runner: &mut Runner, times: &mut Times) -> Result<()> {
     times.step("install what is missing", |_| install_basics())?;
     let selection = options.selection();
     let tests = times.step("build", |_| build_tests(&selection))?;
+    if selection.has_units {
+        quick::check(&tests)?;
+    }
     let plan = Plan::new(tests, &selection, &Commits::read()?);
     ensure!(!plan.is_empty(), "these options select no test: check the value of --only");
     let program = match &options.bin {
@@ -125,6 +140,7 @@ fn steps(options: &Test, runner: &mut Runner, times: &mut Times) -> Result<()> {
     };
     let templates = Templates::new()?;
     runner.results.left_out = plan.left_out;
+    runner.results.slow.clone_from(&plan.slow);
     runner.variables.push(("QUORATE_BIN", program.display().to_string()));
     runner.variables.push(("QUORATE_E2E_TEMPLATES", templates.0.clone()));
     times.step("download PostgreSQL", |_| choose_postgres(options, runner))?;
@@ -158,7 +174,7 @@ fn choose_postgres(options: &Test, runner: &mut Runner) -> Result<()> {
     if let Some(major) = options.postgres {
         runner.variables.push(("QUORATE_E2E_POSTGRES_BIN", setup::other_version(major)?));
     }
-    if !options.quick {
+    if !options.no_clusters && options.selection().has_slow {
         match runner.supplies.get(&Need::of_word("pg18")) {
             Ok(variables) => runner.variables.extend(variables),
             Err(_) => println!("without PostgreSQL 18, all regions of a test run the same version"),
@@ -167,15 +183,21 @@ fn choose_postgres(options: &Test, runner: &mut Runner) -> Result<()> {
     Ok(())
 }
 
+/// Builds only Quorate, exactly as a plain `cargo xtask test` would.
+pub fn build_program() -> Result<PathBuf> {
+    // With an example among its targets, cargo gives all dependencies the features of the tests.
+    let targets = ["--workspace", WITHOUT_STORES, "--bin=quorate", "--example=classify"];
+    setup::run(&[&BUILD[..], &targets].concat(), &[])?;
+    setup::debug_program()
+}
+
 /// Builds Quorate and the test programs, and lists their tests.
 fn build_tests(selection: &Selection<'_>) -> Result<Vec<suites::Test>> {
-    // The feature `sabotage` lets tests switch off a safety mechanism, to show that other tests
-    // would notice its absence.
-    let mut words = vec!["cargo", "build", "--tests", "--bins", "--features", "quorate/sabotage"];
-    // The libraries for object stores and encryption take 70 processor seconds to compile.
-    words.extend((!selection.has_long).then_some("--no-default-features"));
+    let mut words = [&BUILD[..], &["--tests", "--bins"]].concat();
+    words.extend((!selection.has_long).then_some(WITHOUT_STORES));
     if selection.has_units {
         words.push("--workspace");
+        words.extend(selection.has_long.then_some("--features=quorate-e2e/bench"));
     } else {
         // The workspace's tests use this feature, and most dependencies are built on tokio.
         words.extend(["-p", "quorate-e2e", "-p", "quorate", "--features", "tokio/test-util"]);

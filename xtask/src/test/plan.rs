@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::areas::Area;
 use super::commits::Commits;
 use super::needs::Need;
+use super::quick;
 use super::suites::Test;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -33,6 +34,8 @@ pub const CLUSTERS: usize = 3;
 pub struct Selection<'a> {
     /// Whether long tests run, too.
     pub has_long: bool,
+    /// Whether the tests run that are neither long nor [quick](quick::has).
+    pub has_slow: bool,
     pub has_units: bool,
     pub has_end_to_end: bool,
     pub area: Option<Area>,
@@ -52,6 +55,8 @@ pub struct Plan {
     pub long: Vec<Group>,
     /// The number of long tests, if none are wanted.
     pub left_out: usize,
+    /// The number of slow tests in each package, if none are wanted.
+    pub slow: BTreeMap<String, usize>,
 }
 
 /// Long tests that run, or are left out, together.
@@ -79,6 +84,8 @@ impl Plan {
                 plan.left_out += 1;
             } else if test.mark.is_long {
                 long.push(test);
+            } else if !selection.has_slow && !quick::has(&test) {
+                *plan.slow.entry(test.suite.package().to_owned()).or_default() += 1;
             } else if test.mark.release().is_some() {
                 plan.upgrades.push(test);
             } else if test.mark.needs.contains(&Need::Optimized) {
@@ -217,8 +224,14 @@ fn order(groups: &mut [Group], commits: &Commits) {
 mod tests {
     use super::*;
 
-    const ALL: Selection<'_> =
-        Selection { has_long: true, has_units: true, has_end_to_end: true, area: None, only: None };
+    const ALL: Selection<'_> = Selection {
+        has_long: true,
+        has_slow: true,
+        has_units: true,
+        has_end_to_end: true,
+        area: None,
+        only: None,
+    };
 
     fn plan(selection: &Selection<'_>, turn: usize, changed: &[&str]) -> Plan {
         let tests = [
@@ -248,7 +261,15 @@ mod tests {
     }
 
     #[test]
-    fn the_plain_command_plans_every_test_that_is_not_long() {
+    fn the_plain_command_counts_what_it_leaves_out() {
+        let plan = plan(&Selection { has_long: false, has_slow: false, ..ALL }, 0, &[]);
+        assert_eq!(names(&plan.units), ["lsn::tests::parses"]);
+        assert_eq!(names(&plan.end_to_end), ["crashes::host_gone"]);
+        assert_eq!(plan.slow, [("core".to_owned(), 1), ("e2e".to_owned(), 2)].into());
+    }
+
+    #[test]
+    fn the_option_all_plans_every_test_that_is_not_long() {
         let plan = plan(&Selection { has_long: false, ..ALL }, 0, &[]);
         assert_eq!(names(&plan.units), ["lsn::tests::parses"]);
         assert_eq!(names(&plan.end_to_end), ["carried::slot", "crashes::host_gone"]);

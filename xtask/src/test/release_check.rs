@@ -116,8 +116,14 @@ pub fn release_check(options: &ReleaseCheck) -> Result<()> {
     }
     let mut journal = Journal::open(&file, commit)?;
     super::install_basics()?;
-    let all =
-        Selection { has_long: true, has_units: true, has_end_to_end: true, area: None, only: None };
+    let all = Selection {
+        has_long: true,
+        has_slow: true,
+        has_units: true,
+        has_end_to_end: true,
+        area: None,
+        only: None,
+    };
     let cases = cases::all(&super::build_tests(&all)?);
     let has_any = cases.iter().any(|case| options.chooses(case));
     ensure!(has_any, "these options choose no test: check --only, --except and --postgres");

@@ -13,11 +13,13 @@ pub struct Results {
     pub rerun: Vec<(String, String)>,
     /// Long tests that the run did not ask for, or had no time for.
     pub left_out: usize,
+    /// Slow tests that it did not ask for, by package.
+    pub slow: BTreeMap<String, usize>,
 }
 
 impl fmt::Display for Results {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { passed, failed, skipped, rerun, left_out } = self;
+        let Self { passed, failed, skipped, rerun, left_out, slow } = self;
         for (title, tests) in [("SKIPPED", skipped), ("FAILED AT FIRST", rerun), ("FAILED", failed)]
         {
             let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -27,6 +29,14 @@ impl fmt::Display for Results {
             for (reason, tests) in by_reason {
                 writeln!(f, "{title}, {reason}\n    {}", tests.join("\n    "))?;
             }
+        }
+        if !slow.is_empty() {
+            let each: Vec<_> = slow.iter().map(|(name, count)| format!("{name} {count}")).collect();
+            let (all, each) = (slow.values().sum::<usize>(), each.join(", "));
+            writeln!(
+                f,
+                "{all} slower tests are not part of this run: `--all` runs them\n    {each}"
+            )?;
         }
         if *left_out > 0 {
             writeln!(f, "{left_out} long tests are not part of this run: `--soak` runs them")?;

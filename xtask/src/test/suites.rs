@@ -81,12 +81,12 @@ pub fn build(words: &[&str]) -> Result<Vec<Suite>> {
     Ok(suites)
 }
 
-/// Builds a test program again, with the profile `test`.
+/// Builds a test program again, with the profile `test`. The models and the simulator come from one
+/// build, so that cargo optimizes `core` only once.
 pub fn optimized(suite: &Suite) -> Result<PathBuf> {
-    let manifest = suite.dir.join("Cargo.toml").display().to_string();
-    let which = suite.name.split_once("::").map_or(vec!["--lib"], |(_, name)| vec!["--test", name]);
-    let words = ["cargo", "test", "--no-run", "--manifest-path", &manifest];
-    let built = build(&[&words[..], &which].concat())?.pop();
+    let words =
+        ["cargo", "test", "--no-run", "--test=it", "-p", "quorate-core", "-p", "quorate-sim"];
+    let built = build(&words)?.into_iter().find(|built| built.name == suite.name);
     Ok(built.with_context(|| format!("cargo did not build {}", suite.name))?.program)
 }
 

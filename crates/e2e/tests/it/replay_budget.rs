@@ -100,6 +100,25 @@ fn a_batch_job_is_paced_and_a_switchover_makes_its_moment() -> Result<()> {
     settle(&scenario, &cluster, workload)
 }
 
+#[test]
+#[ignore = "long"]
+fn the_writer_bounds_its_own_replay_after_a_crash() -> Result<()> {
+    let _scenario = Scenario::new("a sized writer learns that standbys replay slowly");
+    let binary = quorate_e2e::binary::Binary::find()?.with_env("QUORATE_SMALL", "false");
+    let cluster = Cluster::of(3).binary(binary).below(&std::env::temp_dir()).start()?;
+    session(&cluster, "n1")?.simple(TABLE)?.ok()?;
+    let socket = cluster.node("n1")?.socket_dir();
+    let size =
+        || local::one(&socket, "SELECT pg_size_bytes(current_setting('max_wal_size')) >> 20");
+    ensure!(size()?.parse::<u32>()? > 1024, "this test needs a disk of more than 20 GB");
+    with_slow_replay(&cluster, || {
+        with_batch_job(&cluster, || {
+            let is_lowered = || (size().ok()? == "1024").then_some(());
+            cluster.wait_until(limits::REJOIN, "max_wal_size is lowered", is_lowered)
+        })
+    })
+}
+
 /// Slow transactions, and whether they write much WAL. Even a busy node must see those without a block.
 const TRANSACTIONS: [(&[&str], bool); 6] = [
     (&["BEGIN", "SELECT fill()", "COMMIT"], true),

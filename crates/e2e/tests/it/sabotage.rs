@@ -42,9 +42,10 @@ fn caught_where(
         let whole = Cluster::of(3).binary(binary.clone());
         nodes.iter().fold(whole, |builder, node| builder.env(node, "QUORATE_SABOTAGE", switches))
     };
-    let broken = story(with(likely))?;
-    ensure!(broken == 0, "{broken} promises broken although every fence was in place");
     for number in 1..=TRIES {
+        // A race that needs several tries could otherwise pass with the rule by luck.
+        let broken = story(with(likely))?;
+        ensure!(broken == 0, "{broken} promises broken although every fence was in place");
         let broken = story(with(&format!("{likely},{switch}")))?;
         eprintln!("try {number} without the fence {switch}: {broken} promises broken");
         if broken > 0 {

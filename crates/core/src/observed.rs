@@ -86,7 +86,10 @@ fn unfed(view: &ClusterView<'_>, status: &NodeStatus) -> Option<String> {
         });
     }
     if status.doing == Doing::Detached {
-        return Some(format!("receives no WAL from {feeder}"));
+        let is_paused = status.server.as_ref().is_some_and(|it| it.replay.is_paused());
+        let cause =
+            if is_paused { ": its replay is paused, so run pg_wal_replay_resume()" } else { "" };
+        return Some(format!("receives no WAL from {feeder}{cause}"));
     }
     let word = writer_word(view).filter(|_| status.upstream.is_none())?;
     let silent = !word.standbys.contains_key(&status.node);
@@ -220,6 +223,9 @@ mod tests {
         let mut world = World::new();
         world.said("n3").doing = Doing::Detached;
         assert_eq!(world.shown("n3"), (Doing::Detached, "receives no WAL from n1".to_owned()));
+        let replay = &mut world.said("n3").server.get_or_insert_default().replay;
+        replay.wait = Some("IPC:RecoveryPause".to_owned());
+        assert!(world.shown("n3").1.contains("its replay is paused"));
         // n3 reports that it follows, but n1 has no connection to its PostgreSQL.
         world.said("n3").doing = Doing::Following;
         world.said("n1").writer.as_mut().unwrap().standbys.remove(&node("n3"));

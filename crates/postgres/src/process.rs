@@ -13,6 +13,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -83,6 +84,7 @@ pub struct Server {
     /// The last lifeline, and when it was created.
     lifeline: Mutex<Option<(Instant, Arc<Lifeline>)>>,
     log: Arc<LogPipe>,
+    is_stopping: AtomicBool,
 }
 
 enum Order {
@@ -119,7 +121,8 @@ impl Server {
             .name("postmaster".to_owned())
             .spawn(quorate_tasks::thread("postmaster", move || supervisor.run()))
             .map_err(Error::io("start a thread for", &options.data_dir))?;
-        Ok(Self { options, orders, wake, status, lifeline: Mutex::default(), log })
+        let is_stopping = AtomicBool::new(false);
+        Ok(Self { options, orders, wake, status, lifeline: Mutex::default(), log, is_stopping })
     }
 
     /// The server's directories and user.
@@ -192,6 +195,7 @@ impl Server {
 
     async fn start_as(&self, how: Start) -> Result<i32, Error> {
         let (tx, rx) = oneshot::channel();
+        self.is_stopping.store(false, Ordering::Relaxed);
         self.order(Order::Start(how, tx));
         rx.await.map_err(|_| {
             Error::NotRunning("the thread that supervises the server ended".to_owned())
@@ -200,8 +204,14 @@ impl Server {
 
     /// Stops the server and waits until none of its processes is left. Returns how it ended.
     pub async fn stop(&self, mode: Mode) -> Option<String> {
+        self.is_stopping.store(true, Ordering::Relaxed);
         self.order(Order::Stop(mode));
         self.wait_exit().await
+    }
+
+    /// Whether it was told to stop. It rejects logins then, and the stop has its own time limits.
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
     }
 
     /// Waits until the server is not running. Returns how it ended.

@@ -180,8 +180,10 @@ impl Database {
                 self.facts.send_modify(|facts| facts.take(probe, asked));
             }
             Err(e) if e.is_locked() => self.note_lock().await,
-            // A server whose connections are all taken is busy, not hung.
-            Err(e) if e.is_server_full() => self.facts.send_modify(|_| {}),
+            // A server whose connections are all taken, or that shuts down, is busy, not hung.
+            Err(e) if e.is_server_full() || self.server.is_stopping() => {
+                self.facts.send_modify(|_| {})
+            }
             Err(_) if clock::now().since(asked) < SERVER_PROMPT => {
                 self.answers.lock().rejected = Some(clock::now());
             }

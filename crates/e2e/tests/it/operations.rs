@@ -344,3 +344,26 @@ fn rebuilt_and_removed() -> Result<()> {
     wait_pending(&cluster, "even-voters/", true)?;
     settle(&scenario, &cluster, workload)
 }
+
+#[test]
+#[ignore = "long"]
+fn a_slow_shutdown_for_lower_settings_is_no_hang() -> Result<()> {
+    let _scenario = Scenario::new("the winner restarts with a lower setting, and is slow to stop");
+    let cluster = Cluster::of(3).start()?;
+    cluster.command("n1", &["config", "set", "postgresql.max_connections", "60"])?;
+    let (term, socket) = (cluster.term(), cluster.node("n2")?.socket_dir());
+    let sql = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'background writer'";
+    let pid = rustix::process::Pid::from_raw(quorate_e2e::local::one(&socket, sql)?.parse()?);
+    let signal = |signal| quorate_e2e::process::signal_all(pid.as_slice(), signal);
+    signal(rustix::process::Signal::STOP);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            std::thread::sleep(std::time::Duration::from_secs(6));
+            signal(rustix::process::Signal::CONT);
+        });
+        cluster.command("n1", &["switchover", "--to", "n2"])
+    })?;
+    ensure!(cluster.term() == term + 1, "there was another election");
+    ensure!(quorate_e2e::local::one(&socket, "SHOW max_connections")? == "60");
+    Ok(())
+}

@@ -1,6 +1,8 @@
 //! Publications, restored dumps, triggers and revoked rights stop no writer.
 
 use anyhow::{Result, ensure};
+use quorate_e2e::wire::Session;
+use quorate_e2e::workload::Login;
 use quorate_e2e::{Cluster, Scenario, limits, local, needs};
 
 use crate::backups::{archive, write};
@@ -139,5 +141,24 @@ fn login_triggers_do_not_run_for_quorate() -> Result<()> {
     cluster.command_until_done("n1", &["switchover"])?;
     let status = cluster.output("n1", &["status"])?.1;
     ensure!(!status.contains("cannot check"), "{status}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_role_without_the_catalogs_keeps_its_session_state() -> Result<()> {
+    let _scenario = Scenario::new("an operator revokes some views, and then a catalog");
+    let cluster = Cluster::of(1).start()?;
+    let login = Login { user: "app".to_owned(), ..cluster.login().clone() };
+    write(&cluster, &format!("CREATE ROLE app LOGIN PASSWORD '{}'", login.password))?;
+    for revoked in ["pg_locks, pg_settings", "pg_depend"] {
+        write(&cluster, &format!("REVOKE ALL ON {revoked} FROM PUBLIC"))?;
+        let open = || Session::open(cluster.node("n1")?.gateway(), &login);
+        let mut client = open()?;
+        client.simple("SET work_mem = '5MB'")?.ok()?;
+        client.simple("CREATE TEMP TABLE own AS SELECT 7")?.ok()?;
+        ensure!(open()?.simple("TABLE own")?.code() == "42P01");
+        ensure!(client.value("TABLE own")? == "7" && client.value("SHOW work_mem")? == "5MB");
+    }
     Ok(())
 }

@@ -28,6 +28,8 @@ pub struct Eviction {
     pub(crate) limit: Limit,
     /// How long the connection must have been idle.
     pub(crate) idle_ms: u64,
+    /// Whether pools with a connected client keep their connections.
+    pub(crate) spares_clients: bool,
 }
 
 impl Limit {
@@ -55,7 +57,7 @@ impl Limit {
 impl Eviction {
     /// For any idle connection to a database.
     pub(crate) fn of_database(node: NodeId, database: Box<str>) -> Self {
-        Self { node, limit: Limit::Database(database), idle_ms: 0 }
+        Self { node, limit: Limit::Database(database), idle_ms: 0, spares_clients: false }
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -69,6 +71,8 @@ impl Eviction {
         body.put_u8(kind);
         put_cstr(&mut body, self.node.to_string().as_bytes());
         put_cstr(&mut body, name.as_bytes());
+        // Last, because earlier releases read no further.
+        body.put_u8(self.spares_clients.into());
         body.freeze()
     }
 
@@ -83,6 +87,7 @@ impl Eviction {
             2 => Limit::Database(name),
             _ => return None,
         };
-        Some(Self { node: NodeId::new(&node).ok()?, limit, idle_ms: u64::from_be_bytes(*idle_ms) })
+        let (node, idle_ms) = (NodeId::new(&node).ok()?, u64::from_be_bytes(*idle_ms));
+        Some(Self { node, limit, idle_ms, spares_clients: rest.first() == Some(&1) })
     }
 }

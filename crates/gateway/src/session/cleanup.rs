@@ -201,7 +201,7 @@ pub(crate) fn all_settings(client: &Client, server: &Server, changed: &mut Chang
 }
 
 /// `default_transaction_read_only`, if the session set it.
-const READ_ONLY_SET: &[u8] = b"(SELECT setting FROM pg_catalog.pg_settings \
+const READ_ONLY_SET: &[u8] = b"(SELECT setting FROM pg_catalog.pg_show_all_settings() \
 WHERE name OPERATOR(pg_catalog.=) 'default_transaction_read_only' \
 AND source OPERATOR(pg_catalog.=) 'session')";
 
@@ -326,7 +326,7 @@ fn put_made_again(sql: &mut BytesMut, names: &[&[u8]]) {
     }
     sql.put_slice(
         b"]::pg_catalog.text[]) AS of(name) \
-        LEFT JOIN pg_catalog.pg_settings s ON pg_catalog.lower(s.name) OPERATOR(pg_catalog.=) of.name \
+        LEFT JOIN pg_catalog.pg_show_all_settings() s ON pg_catalog.lower(s.name) OPERATOR(pg_catalog.=) of.name \
         WHERE s.name IS NULL OR s.source OPERATOR(pg_catalog.=) 'session')",
     );
 }

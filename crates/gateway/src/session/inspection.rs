@@ -11,7 +11,8 @@ use crate::protocol::settings::put_literal;
 use crate::transaction::{Cleanup, Pin, Unlisted};
 
 /// The columns of the query, each with the state for which it is needed. They run under the client's
-/// `search_path`, where anybody may have made operators, so they name PostgreSQL's own.
+/// `search_path`, where anybody may have made operators, so they name PostgreSQL's own. They avoid
+/// views, which operators often revoke.
 const COLUMNS: [(Reach, &str); 6] = [
     (
         Reach::TEMP,
@@ -21,16 +22,16 @@ const COLUMNS: [(Reach, &str); 6] = [
     ),
     (
         Reach::ADVISORY,
-        "EXISTS (SELECT FROM pg_catalog.pg_locks WHERE locktype OPERATOR(pg_catalog.=) 'advisory' \
+        "EXISTS (SELECT FROM pg_catalog.pg_lock_status() WHERE locktype OPERATOR(pg_catalog.=) 'advisory' \
          AND pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid())",
     ),
     (Reach::HANDLE, "EXISTS (SELECT FROM pg_catalog.pg_listening_channels())"),
-    (Reach::HANDLE, "EXISTS (SELECT FROM pg_catalog.pg_cursors)"),
-    (Reach::HANDLE, "EXISTS (SELECT FROM pg_catalog.pg_prepared_statements WHERE from_sql)"),
+    (Reach::HANDLE, "EXISTS (SELECT FROM pg_catalog.pg_cursor())"),
+    (Reach::HANDLE, "EXISTS (SELECT FROM pg_catalog.pg_prepared_statement() WHERE from_sql)"),
     // PostgreSQL lists the modes of a transaction among the session's settings.
     (
         Reach::SETTING,
-        "(SELECT pg_catalog.string_agg(pg_catalog.lower(name), ',') FROM pg_catalog.pg_settings \
+        "(SELECT pg_catalog.string_agg(pg_catalog.lower(name), ',') FROM pg_catalog.pg_show_all_settings() \
          WHERE source OPERATOR(pg_catalog.=) 'session' AND name OPERATOR(pg_catalog.<>) ALL \
          ('{transaction_isolation,transaction_read_only,transaction_deferrable}'::pg_catalog.text[]))",
     ),
@@ -72,8 +73,8 @@ pub(super) async fn look(
         Some(_) => server.ask_at_leisure(&sql).await?,
         None => outlast_timeouts(server, &sql).await?,
     };
-    if let Some(why) = answer.failed() {
-        return Err(Gone::Lost(format!("cannot check for leftover session state: {why}")));
+    if answer.error.is_some() {
+        return unlisted(client, server, &answer);
     }
     if cleanup.unpins {
         let has_unlisted = client.handle.unlisted.get() != Unlisted::Nothing;
@@ -121,6 +122,18 @@ pub(super) async fn look(
     let found = fitting(client, server, values.filter(is_made));
     server.applied = server.applied.with(found.iter().copied());
     client.settings = client.settings.with(found);
+    Ok(())
+}
+
+/// After a failed query. State that the role may not list stays with its client.
+fn unlisted(client: &Client, server: &mut Server, answer: &Answer) -> Result<(), Gone> {
+    if !answer.has_code("42501") {
+        let why = answer.failed().unwrap_or_default();
+        return Err(Gone::Lost(format!("cannot check for leftover session state: {why}")));
+    }
+    server.prepared.doubt_all();
+    server.lasting = true;
+    client.pin(Pin::Lasting);
     Ok(())
 }
 

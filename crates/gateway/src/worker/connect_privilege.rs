@@ -49,7 +49,7 @@ WHERE setdatabase IN (0, d.oid) AND setrole IN (0, r.oid)))), \
 (SELECT pg_catalog.string_agg(one, pg_catalog.chr(10) ORDER BY setrole <> 0, setdatabase <> 0) \
 FROM pg_catalog.pg_db_role_setting, pg_catalog.unnest(setconfig) AS one \
 WHERE setdatabase IN (0, d.oid) AND setrole IN (0, r.oid)), session_user, \
-(SELECT reset_val FROM pg_catalog.pg_settings WHERE name = 'default_transaction_isolation') \
+(SELECT reset_val FROM pg_catalog.pg_show_all_settings() WHERE name = 'default_transaction_isolation') \
 FROM pg_catalog.pg_database d, pg_catalog.pg_roles r \
 WHERE d.datname = pg_catalog.current_database() AND r.rolname = session_user";
 

@@ -58,7 +58,12 @@ pub(crate) async fn open_with(
         if tries >= limits::EVICTIONS_MAX {
             return give_up();
         }
-        let of = |idle_ms| Eviction { node: pool.node, limit: limit.clone(), idle_ms };
+        let of = |idle_ms| Eviction {
+            node: pool.node,
+            limit: limit.clone(),
+            idle_ms,
+            spares_clients: false,
+        };
         // A pool that has connections shares them, rather than take recently used ones of others.
         let idle_ms = if pool.has_made() { limits::ROOM_AGAIN_MS } else { limits::ROOM_IDLE_MS };
         if !make_room(worker, of(idle_ms)).await {
@@ -101,6 +106,11 @@ pub(super) async fn make_room(worker: &Rc<Worker>, eviction: Eviction) -> bool {
 /// Closes this thread's longest idle connection that counts against the limit. False if there is
 /// none.
 pub(crate) fn here(worker: &Worker, eviction: &Eviction) -> bool {
+    let has_clients =
+        || worker.clients.borrow().values().any(|it| eviction.limit.counts(&it.account));
+    if eviction.spares_clients && has_clients() {
+        return false;
+    }
     let accounts = worker.accounts().into_iter().filter(|a| eviction.limit.counts(a));
     let pools = accounts.flat_map(|a| a.pools()).filter(|pool| pool.node == eviction.node);
     let idle = pools.filter_map(|pool| Some((pool.idle_since()?, pool)));
@@ -119,7 +129,12 @@ pub(super) fn keep_budget(worker: &Rc<Worker>) {
     let Some(node) = view.writer.filter(|it| it.here).map(|it| it.node).or(replica) else { return };
     let worker = Rc::clone(worker);
     tokio::task::spawn_local(async move {
-        let eviction = Eviction { node, limit: Limit::Server, idle_ms: limits::ROOM_AGAIN_MS };
+        let eviction = Eviction {
+            node,
+            limit: Limit::Server,
+            idle_ms: limits::ROOM_AGAIN_MS,
+            spares_clients: false,
+        };
         while local.budget.excess() > 0 && make_room(&worker, eviction.clone()).await {}
     });
 }
@@ -153,7 +168,7 @@ mod tests {
             let others = [("other", "app"), ("shop", "other"), ("other", "other")];
             assert_eq!(others.map(|(d, u)| limit.counts(&account(d, u))), counts, "{routine}");
             let node = NodeId::new("n2").unwrap();
-            let eviction = Eviction { node, limit, idle_ms: 7 };
+            let eviction = Eviction { node, limit, idle_ms: 7, spares_clients: true };
             assert_eq!(Eviction::parse(&eviction.encode()), Some(eviction));
         }
         let later = Report::fatal("57P03", "the database system is starting up").encode();

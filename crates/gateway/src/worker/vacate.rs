@@ -2,7 +2,8 @@
 //! copies.
 //!
 //! PostgreSQL rejects such a statement if other sessions still use the database after five seconds.
-//! The connections close during that wait. Clients of the database stay connected.
+//! The connections close during that wait. Clients of the database stay connected. For a `DROP`
+//! they keep their pools too, because that refusal is what saves a database in use.
 
 use std::rc::Rc;
 
@@ -22,7 +23,9 @@ pub(crate) fn before(worker: &Rc<Worker>, node: NodeId, script: &Script, sql: &[
         return;
     }
     let Some(database) = needed_alone(sql) else { return };
-    let (worker, eviction) = (Rc::clone(worker), Eviction::of_database(node, database));
+    let eviction =
+        Eviction { spares_clients: is_drop(sql), ..Eviction::of_database(node, database) };
+    let worker = Rc::clone(worker);
     tokio::task::spawn_local(async move {
         let Ok(_turn) = worker.vacating.try_acquire() else { return };
         let rounds = async {
@@ -40,6 +43,15 @@ pub(crate) fn before(worker: &Rc<Worker>, node: NodeId, script: &Script, sql: &[
         };
         let _ = timeout(limits::VACATE_WAIT, rounds).await;
     });
+}
+
+fn is_drop(sql: &[u8]) -> bool {
+    let pieces = statements(sql).and_then(|mut all| all.pop()).map(|it| it.pieces);
+    pieces
+        .iter()
+        .flatten()
+        .next()
+        .is_some_and(|(_, span)| span.of(sql).eq_ignore_ascii_case(b"drop"))
 }
 
 /// The database that no other session may use while the statement runs.

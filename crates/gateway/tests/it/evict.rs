@@ -43,6 +43,20 @@ async fn idle_connections_of_all_gateways_leave_a_database_that_is_needed_alone(
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_between_two_statements_saves_its_database_from_a_drop() -> Result<()> {
+    let door = door(Mode::Far, |_| {}).await?;
+    let (_neighbour, address) = door.neighbour()?;
+    let admin = log_in(&door, address, "postgres", &door.database).await?;
+    let client = log_in(&door, door.address, "app", "elsewhere").await?;
+    client.simple_query("SELECT 1").await?;
+    let refused = admin.execute("DROP DATABASE elsewhere", &[]).await.err();
+    ensure!(refused.as_ref().and_then(|it| it.code()).is_some_and(|it| it.code() == "55006"));
+    serves(client).await?;
+    admin.execute("DROP DATABASE elsewhere", &[]).await?;
+    Ok(())
+}
+
 /// Connections that a server has for clients, and three for superusers.
 const CONNECTIONS: usize = 12;
 

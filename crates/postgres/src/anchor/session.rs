@@ -15,7 +15,7 @@ use tokio_postgres::{SimpleQueryMessage, SimpleQueryRow};
 
 use super::state_file::{snapshot_name, state_path};
 use crate::limits::CONSUMER_END_MILLISECONDS;
-use crate::sql::{Remote, consumers, field, is_true, literal, need, own_row};
+use crate::sql::{Remote, consumers, field, has_rights, is_true, literal, need, own_row};
 use crate::{Admin, Error, timelines};
 
 /// Other sessions queue behind one that waits for a lock on the table.
@@ -70,12 +70,14 @@ impl Facts {
 
 impl Session {
     /// Connects to the local server. Only a superuser can log in while all connections are in use,
-    /// or change a diverted row.
+    /// work despite revoked rights, or change a diverted row.
     ///
     /// # Errors
     /// [`Error::Connect`].
     pub async fn local(admin: &Admin) -> Result<Self, Error> {
         if let Ok(session) = Remote::open(&admin.own_login()).await.map(Self)
+            && let Ok(rights) = session.ask("list privileges of role quorate", &has_rights()).await
+            && rights.iter().any(|row| is_true(row, 0))
             && !session.is_row_diverted().await.unwrap_or(false)
         {
             return Ok(session);

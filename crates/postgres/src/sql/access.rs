@@ -4,6 +4,9 @@
 //! Operators may revoke, limit or drop these. Quorate restores them on the writer, and standbys
 //! receive the change with the WAL.
 
+use tokio_postgres::SimpleQueryRow;
+use tokio_postgres::error::SqlState;
+
 use super::connection::Pool;
 use super::{Admin, is_true, statement_log};
 use crate::Error;
@@ -15,19 +18,33 @@ pub(super) const DATABASE: &str = "postgres";
 /// A database that exists on every server.
 pub(super) const TEMPLATE: &str = "template1";
 
-/// Checks whether role `quorate` has the rights of [`RIGHTS`] in this database, by one example of
-/// each kind. An error also means no.
-pub(super) const HAS_RIGHTS: &str = "SELECT \
-     has_column_privilege('quorate', 'pg_authid', 'rolpassword', 'SELECT') \
-     AND has_function_privilege('quorate', 'pg_promote(boolean, integer)', 'EXECUTE') \
-     AND pg_has_role('quorate', 'pg_monitor', 'MEMBER')";
+/// A query: whether role `quorate` has the rights of [`RIGHTS`] in this database, and all that
+/// [`REVOKED`] would list. An error also means no.
+pub(crate) fn has_rights() -> String {
+    format!("SELECT {HAS_GRANTS} AND NOT EXISTS ({REVOKED})")
+}
 
-/// Checks the functions that everybody may call, unless an operator has revoked that. Quorate then
-/// logs in as a superuser, because `pg_upgrade` fails on a grant for a function that has changed.
-pub(super) const HAS_FUNCTIONS: &str = "(SELECT bool_and(has_function_privilege(oid, 'EXECUTE')) \
-     FROM pg_proc WHERE pronamespace = 'pg_catalog'::regnamespace AND proname IN ( \
-     'pg_logical_emit_message', 'pg_stat_get_activity', 'pg_stat_get_wal_receiver', \
-     'pg_show_all_settings', 'pg_control_system', 'pg_control_checkpoint', 'pg_control_recovery'))";
+const HAS_GRANTS: &str = "(SELECT bool_and(is_granted) FROM (
+    SELECT has_column_privilege('quorate', 'pg_authid', name, 'SELECT')
+    FROM unnest('{rolname, rolpassword, rolcanlogin, rolvaliduntil, rolsuper}'::text[]) name
+    UNION ALL SELECT pg_has_role('quorate', name, 'MEMBER')
+    FROM unnest('{pg_monitor, pg_signal_backend, pg_checkpoint}'::text[]) name
+    UNION ALL SELECT has_function_privilege('quorate', to_regprocedure(name), 'EXECUTE')
+    FROM unnest(ARRAY['pg_promote(boolean, integer)', 'pg_wal_replay_pause()',
+        'pg_wal_replay_resume()', 'pg_switch_wal()', 'pg_ls_dir(text, boolean, boolean)',
+        'pg_stat_file(text, boolean)', 'pg_read_binary_file(text)',
+        'pg_read_binary_file(text, bigint, bigint, boolean)', 'pg_log_standby_snapshot()']) name
+    ) AS rights (is_granted))";
+
+/// Lists the rights on PostgreSQL's own objects that `initdb` gave to everybody, and that role
+/// `quorate` has lost. `pg_init_privs` has the objects whose first rights were not the default.
+const REVOKED: &str = "
+    SELECT 'EXECUTE ON FUNCTION ' || oid::regprocedure FROM pg_proc
+    WHERE proacl IS NOT NULL AND oid < 16384 AND NOT has_function_privilege('quorate', oid, 'EXECUTE')
+        AND oid NOT IN (SELECT objoid FROM pg_init_privs WHERE classoid = 'pg_proc'::regclass)
+    UNION ALL SELECT 'SELECT ON ' || objoid::regclass FROM pg_init_privs
+    WHERE classoid = 'pg_class'::regclass AND objsubid = 0 AND privtype = 'i'
+        AND initprivs::text ~ '[{,]=r' AND NOT has_table_privilege('quorate', objoid, 'SELECT')";
 
 /// Checks the table. A restore that has just dropped it would fail if Quorate created it first.
 const HAS_TABLE: &str = "(EXISTS (SELECT FROM pg_class WHERE relname = 'term' \
@@ -85,12 +102,17 @@ impl Admin {
     pub async fn keep_access(&self) -> Result<Option<&'static str>, Error> {
         let is_quiet = statement_log::is_set();
         let sql = format!("SELECT *, {is_quiet} AND {SKIPS_TRIGGERS} FROM ({STATE}) AS state");
-        let row = self.questions.row("list privileges of role quorate", &sql).await?;
+        let read = || self.questions.row("list privileges of role quorate", &sql);
+        let row = match read().await {
+            // The next session is a superuser's.
+            Err(error) if error.has_code(&SqlState::INSUFFICIENT_PRIVILEGE) => read().await?,
+            row => row?,
+        };
         let [role, database, open, named, has_settings] =
             [0, 1, 2, 3, 4].map(|column| is_true(&row, column));
         let state = State { role, database, open, named };
         // If a superuser had to log in to another database, that has no such table.
-        let sql = format!("{HAS_RIGHTS} AND {HAS_TABLE}");
+        let sql = format!("{} AND {HAS_TABLE}", has_rights());
         let rights = match self.questions.ask("list privileges of role quorate", &sql).await {
             Ok(answer) => answer.rows.iter().any(|row| is_true(row, 0)),
             // Class 42: the role or an object is missing, or not accessible.
@@ -115,6 +137,10 @@ impl Admin {
         for statement in ENTRY.iter().chain(RIGHTS.iter().filter(|_| !rights)) {
             superuser.ask("restore the privileges of role quorate", statement).await?;
         }
+        let lost = superuser.ask("list privileges of role quorate", REVOKED).await?.rows;
+        let grant = |row: &SimpleQueryRow| Some(format!("GRANT {} TO quorate;", row.get(0)?));
+        let grants: String = lost.iter().filter_map(grant).collect();
+        superuser.ask("restore the privileges of role quorate", &grants).await?;
         superuser.ask("keep role quorate out of the log", &statement_log::set()).await?;
         for pool in [
             &self.vitals,

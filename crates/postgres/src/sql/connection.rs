@@ -14,7 +14,7 @@ use tokio::runtime::Handle;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{AsyncMessage, Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
-use super::access::{DATABASE, HAS_FUNCTIONS, HAS_RIGHTS, TEMPLATE};
+use super::access::{DATABASE, TEMPLATE, has_rights};
 use super::failures::Failures;
 use super::pending_logins::PendingLogins;
 use super::statement_log;
@@ -469,7 +469,7 @@ impl Connection {
 
     /// Whether the session has all rights of role `quorate`.
     async fn has_rights(&self) -> Result<bool, Error> {
-        match self.client.simple_query(&format!("{HAS_RIGHTS} AND {HAS_FUNCTIONS}")).await {
+        match self.client.simple_query(&has_rights()).await {
             Ok(answer) => Ok(answer.iter().any(
                 |message| matches!(message, SimpleQueryMessage::Row(row) if row.get(0) == Some("t")),
             )),

@@ -38,6 +38,7 @@ mod wraparound;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+pub(crate) use access::has_rights;
 pub use analyze::Analyzed;
 pub use backends::Backend;
 pub(crate) use connection::Remote;

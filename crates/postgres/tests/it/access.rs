@@ -52,6 +52,31 @@ async fn sessions_still_log_in_and_a_writer_restores_access() {
     node.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_writer_restores_each_right_that_its_role_uses() {
+    let root = directory();
+    let node = node(root.path(), "a").await;
+    node.start().await;
+    node.promote(2).await;
+    for (revoked, check) in [
+        ("FUNCTION pg_ls_dir(text, bool, bool) FROM quorate", "pg_ls_dir('.', true, true)"),
+        ("FUNCTION pg_get_replication_slots FROM PUBLIC", "pg_replication_slots"),
+        ("ALL TABLES IN SCHEMA pg_catalog FROM PUBLIC", "pg_replication_slots, pg_tablespace"),
+    ] {
+        node.sql(&format!("REVOKE ALL ON {revoked}; SELECT 1")).await;
+        let anchor = quorate_postgres::anchor::Session::local(&node.admin).await.unwrap();
+        anchor.facts().await.unwrap();
+        assert!(node.admin.keep_access().await.unwrap().is_some(), "{revoked}");
+        assert_eq!(node.admin.keep_access().await.unwrap(), None, "{revoked}");
+        node.sql(&format!("SET ROLE quorate; SELECT count(*) FROM {check}")).await;
+    }
+    assert_eq!(
+        node.sql("SELECT has_table_privilege('quorate', 'pg_statistic', 'SELECT')").await,
+        "f"
+    );
+    node.stop().await;
+}
+
 /// Hardening guides recommend locking the superuser that `initdb` created. Quorate then uses
 /// another one.
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! Runs the schema changes of another region. See `schema/replay.sql`.
+//! Runs the schema changes of another region. See `schema/sql/changes/replay.sql`.
 
 use std::time::Duration;
 

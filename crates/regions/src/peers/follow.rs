@@ -300,7 +300,8 @@ impl<'a> Link<'a> {
         }))
     }
 
-    /// Frees the former names of columns, once the peer cannot send them. See `schema/names.sql`.
+    /// Frees the former names of columns, once the peer cannot send them. See
+    /// `schema/sql/enrolment/column_names.sql`.
     async fn follow_names(&mut self, former: Option<String>) -> Result<(), Error> {
         let kept = self.admin.take();
         let Some(former) = former.filter(|_| self.source.is_upgraded) else { return Ok(()) };

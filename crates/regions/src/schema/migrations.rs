@@ -1,107 +1,43 @@
 //! The version of Quorate's objects in a region's database, and the steps between versions.
 //!
-//! A new database gets the objects of version 0, and then takes the same steps as an old one. To
-//! change an object, raise [`VERSION`] and add a step to [`Admin::migrate_from`]. Peers may still
-//! run the release before, so a step must keep the functions that they call.
+//! Migrations change only tables. After them, a new database and an old one both get the current
+//! functions, event triggers and grants.
 //!
 //! A change that the release before can work with raises only [`REVISION`], so that an older node can
-//! still be the writer during a rolling upgrade. The revision's scripts replace their objects, and may
-//! run any number of times.
+//! still be the writer during a rolling upgrade. Its tables belong in `sql/migrations/revisions.sql`.
+//! Any other change also adds a file to [`MIGRATIONS`]. Peers may still run the release before, so
+//! the functions that they call must stay.
 
 use super::LOCK;
+use super::functions::FUNCTIONS;
 use crate::Error;
 use crate::home::Admin;
 
 /// The version that this program uses. Quorate 0.2.0 stores none, which counts as version 0.
-const VERSION: i32 = 3;
+const VERSION: usize = MIGRATIONS.len();
 /// The revision of that version. Quorate 0.3.0 stores none, and ignores it.
-const REVISION: i32 = 4;
+const REVISION: i32 = 5;
 
-/// The objects that version 2 adds or replaces.
-const VERSION_2: [&str; 9] = [
-    include_str!("columns.sql"),
-    include_str!("commit_times.sql"),
-    include_str!("twins.sql"),
-    include_str!("code.sql"),
-    include_str!("sequences.sql"),
-    include_str!("agreements.sql"),
-    include_str!("access.sql"),
-    include_str!("obstacles.sql"),
-    include_str!("rights.sql"),
-];
+/// The roles and tables of version 0.
+const FIRST_TABLES: &str = include_str!("sql/migrations/version_0.sql");
 
-/// The objects that version 3 adds or replaces, most of them for whole schemas.
-const VERSION_3: [&str; 23] = [
-    include_str!("plan.sql"),
-    include_str!("names.sql"),
-    include_str!("statements.sql"),
-    include_str!("shapes.sql"),
-    include_str!("misfits.sql"),
-    include_str!("steps.sql"),
-    include_str!("table_sql.sql"),
-    include_str!("keys.sql"),
-    include_str!("enrol.sql"),
-    include_str!("follow.sql"),
-    include_str!("resend.sql"),
-    include_str!("waiting.sql"),
-    include_str!("hold.sql"),
-    include_str!("capture.sql"),
-    include_str!("event_triggers.sql"),
-    include_str!("older_triggers.sql"),
-    include_str!("replay.sql"),
-    include_str!("adopt.sql"),
-    include_str!("offer.sql"),
-    include_str!("roles.sql"),
-    include_str!("join.sql"),
-    include_str!("bulk.sql"),
-    include_str!("grants.sql"),
-];
-
-/// The objects that have changed since Quorate 0.3.0.
-const REVISED: [&str; 17] = [
-    include_str!("keys.sql"),
-    include_str!("misfits.sql"),
-    include_str!("steps.sql"),
-    include_str!("waiting.sql"),
-    include_str!("hold.sql"),
-    include_str!("capture.sql"),
-    include_str!("replay.sql"),
-    include_str!("table_sql.sql"),
-    include_str!("large_objects.sql"),
-    include_str!("roles.sql"),
-    include_str!("join.sql"),
-    include_str!("restore.sql"),
-    include_str!("derived.sql"),
-    include_str!("revision.sql"),
-    include_str!("column_type.sql"),
-    REPLICA_IDENTITIES,
-    RENEW_TABLES,
+/// The step from each version to the next.
+const MIGRATIONS: [&str; 3] = [
+    include_str!("sql/migrations/version_1.sql"),
+    include_str!("sql/migrations/version_2.sql"),
+    include_str!("sql/migrations/version_3.sql"),
 ];
 
 const STORED_REVISION: &str =
     "SELECT coalesce(to_json(v) -> 'revision', '0') FROM quorate.schema_version v";
 
-/// Gives the exchanged tables of older versions what new ones get.
-const RENEW_TABLES: &str = "
-    SELECT quorate.create_functions(e), quorate.record_columns(relid) FROM quorate.exchanged e;
-    UPDATE quorate.exchanged e SET last_key_sql = quorate.last_key_sql(e) WHERE e.last_key_sql IS NULL;
-    SELECT quorate.adapt(NULL), quorate.align_sequences(), quorate.record_obstacles()";
+const RELATIONS: &str =
+    "SELECT ARRAY(SELECT oid FROM pg_class WHERE relnamespace = 'quorate'::regnamespace)";
 
-/// A user's publication `FOR ALL TABLES`, as Debezium creates it, includes Quorate's tables. PostgreSQL
-/// then rejects updates of those without a replica identity.
-const REPLICA_IDENTITIES: &str = "
-    DO $$ DECLARE keyless regclass; BEGIN
-        FOR keyless IN SELECT oid FROM pg_class c
-            WHERE relnamespace = 'quorate'::regnamespace AND relkind = 'r' AND relreplident = 'd'
-                AND NOT EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisprimary)
-        LOOP
-            EXECUTE format('ALTER TABLE %s REPLICA IDENTITY FULL', keyless);
-        END LOOP;
-    END $$";
-
-const VERSION_TABLE: &str = "
-    CREATE TABLE quorate.schema_version AS SELECT 0 AS version;
-    SELECT quorate.make_private('quorate.schema_version')";
+/// Takes back what the superuser's default privileges have granted on all other relations.
+const MAKE_PRIVATE: &str = "
+    SELECT quorate.make_private(oid) FROM pg_class
+    WHERE relnamespace = 'quorate'::regnamespace AND oid <> ALL ($1)";
 
 impl Admin {
     /// Brings the objects to this program's version, in one transaction. Takes no lock if they have
@@ -110,7 +46,7 @@ impl Admin {
     /// # Errors
     /// [`Error::Refused`] if a newer Quorate has migrated them.
     pub(crate) async fn upgrade(&self) -> Result<(), Error> {
-        if self.version().await? < VERSION || self.lacks_revision().await? {
+        if self.is_outdated().await? {
             self.0.batch_execute("BEGIN").await?;
             self.lock_and_migrate().await?;
             self.0.batch_execute("COMMIT").await?;
@@ -121,41 +57,44 @@ impl Admin {
     /// Locks the list of exchanged tables, and takes the missing steps in the open transaction.
     pub(super) async fn lock_and_migrate(&self) -> Result<(), Error> {
         self.0.batch_execute(LOCK).await?;
-        for version in self.version().await?..VERSION {
-            self.migrate_from(version).await?;
-            self.0.batch_execute(REPLICA_IDENTITIES).await?;
-            let record = "UPDATE quorate.schema_version SET version = $1";
-            self.0.execute(record, &[&(version + 1)]).await?;
-        }
-        if self.lacks_revision().await? {
-            self.run_all(&REVISED).await?;
-            let record = format!(
-                "ALTER TABLE quorate.schema_version ADD IF NOT EXISTS revision int;
-                 UPDATE quorate.schema_version SET revision = {REVISION}"
-            );
-            self.0.batch_execute(&record).await?;
+        if self.is_outdated().await? {
+            let existing: Vec<u32> = self.0.query_one(RELATIONS, &[]).await?.try_get(0)?;
+            self.migrate(&existing).await?;
         }
         Ok(())
     }
 
-    async fn lacks_revision(&self) -> Result<bool, Error> {
-        Ok(self.json::<i32>(STORED_REVISION, &[]).await? < REVISION)
+    /// Creates all objects in the open transaction.
+    pub(super) async fn install(&self) -> Result<(), Error> {
+        self.0.batch_execute(FIRST_TABLES).await?;
+        self.migrate(&[]).await
     }
 
-    async fn migrate_from(&self, version: i32) -> Result<(), Error> {
-        match version {
-            0 => {
-                self.add_walks().await?;
-                Ok(self.0.batch_execute(VERSION_TABLE).await?)
-            }
-            1 => self.run_all(&VERSION_2).await,
-            2 => self.run_all(&VERSION_3).await,
-            _ => Err(Error::Unreadable(format!("version {version} of the schema quorate"))),
-        }
+    /// The `existing` relations keep their grants, which may be an operator's.
+    async fn migrate(&self, existing: &[u32]) -> Result<(), Error> {
+        self.0.batch_execute(include_str!("sql/install/begin.sql")).await?;
+        self.run_all(&MIGRATIONS[self.version().await?..]).await?;
+        self.0.batch_execute(include_str!("sql/migrations/revisions.sql")).await?;
+        self.run_all(FUNCTIONS).await?;
+        self.0.execute(MAKE_PRIVATE, &[&existing]).await?;
+        self.run_all(&[
+            include_str!("sql/install/grants.sql"),
+            include_str!("sql/install/event_triggers.sql"),
+            include_str!("sql/install/finish.sql"),
+            &format!(
+                "UPDATE quorate.schema_version SET version = {VERSION}, revision = {REVISION}"
+            ),
+        ])
+        .await
+    }
+
+    async fn is_outdated(&self) -> Result<bool, Error> {
+        Ok(self.version().await? < VERSION
+            || self.json::<i32>(STORED_REVISION, &[]).await? < REVISION)
     }
 
     /// The stored version, unless it is newer than this program's.
-    async fn version(&self) -> Result<i32, Error> {
+    async fn version(&self) -> Result<usize, Error> {
         let is_absent = "SELECT to_json(to_regclass('quorate.schema_version') IS NULL)";
         if self.json(is_absent, &[]).await? {
             return Ok(0);
@@ -174,14 +113,6 @@ impl Admin {
     async fn run_all(&self, scripts: &[&str]) -> Result<(), Error> {
         for script in scripts {
             self.0.batch_execute(script).await?;
-        }
-        Ok(())
-    }
-
-    /// Databases of version 0 exist with and without these functions.
-    async fn add_walks(&self) -> Result<(), Error> {
-        if self.json("SELECT to_json(to_regproc('quorate.last_key') IS NULL)", &[]).await? {
-            self.0.batch_execute(include_str!("walks.sql")).await?;
         }
         Ok(())
     }

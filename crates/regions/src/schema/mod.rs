@@ -1,6 +1,7 @@
 //! Quorate's objects in the database of a region, and the exchanged tables.
 
 mod enrol;
+mod functions;
 mod migrations;
 mod table;
 pub(crate) mod types;
@@ -17,15 +18,6 @@ pub(crate) const PUBLICATION: &str = "quorate_regions";
 
 /// The query for the database's encoding.
 pub(crate) const ENCODING: &str = "SELECT to_json(current_setting('server_encoding'))";
-
-/// The objects of version 0. Changes to them belong in [`migrations`].
-const OBJECTS: [&str; 5] = [
-    include_str!("tables.sql"),
-    include_str!("writes.sql"),
-    include_str!("catalog.sql"),
-    include_str!("peers.sql"),
-    include_str!("upkeep.sql"),
-];
 
 const LOCK: &str = "LOCK quorate.exchanged IN EXCLUSIVE MODE";
 
@@ -49,9 +41,7 @@ impl Admin {
                      name: use another database, or rename the schema"
                 )));
             }
-            for objects in OBJECTS {
-                self.0.batch_execute(objects).await?;
-            }
+            self.install().await?;
         }
         self.lock_and_migrate().await
     }

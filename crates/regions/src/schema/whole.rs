@@ -1,4 +1,4 @@
-//! Checks and adopts whole schemas. The SQL beside this file does the rest: see `plan.sql`.
+//! Checks and adopts whole schemas. `sql/enrolment` and `sql/changes` do the rest.
 
 use std::collections::BTreeMap;
 

@@ -69,7 +69,8 @@ pub(crate) async fn load_all(
     Ok(())
 }
 
-/// Builds the indexes and the statistics of a table that has just got its rows. See `schema/derived.sql`.
+/// Builds the indexes and the statistics of a table that has just got its rows. See
+/// `schema/sql/join/derived.sql`.
 pub(crate) async fn build_indexes(
     region: &Region,
     db: &mut Connection,

@@ -1,4 +1,5 @@
-//! Stops the applier while it would run the code of an untrusted role. See `schema/code.sql`.
+//! Stops the applier while it would run the code of an untrusted role. See
+//! `schema/sql/rights/code.sql`.
 //!
 //! Event triggers reject the schema changes that would lead there. This task finds the rest: changes
 //! of roles, and `REASSIGN OWNED`.

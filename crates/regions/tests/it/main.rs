@@ -2,7 +2,7 @@
 //!
 //! The model imitates the triggers, the applier, the copies and the judge, and leaves each decision
 //! to the rules. It has no PostgreSQL, no locks and no failovers, and it keeps all tombstones.
-//! [`migrating`] is a second model, for schema changes.
+//! [`migrating`] is a second model, for schema changes. Only [`releases`] needs PostgreSQL.
 
 mod examples;
 mod histories;
@@ -11,4 +11,5 @@ mod migrating;
 mod migrations;
 mod parts;
 mod region;
+mod releases;
 mod world;

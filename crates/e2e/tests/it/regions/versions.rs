@@ -47,7 +47,7 @@ fn whole_schemas_survive_an_upgrade() -> Result<()> {
     let mut regions = Regions::whole(BLOCKS, &[], vec![("us", cluster()), ("eu", cluster())])?;
     for name in ["us", "eu"] {
         upgrade_single_node(&mut regions.get_mut(name)?.cluster)?;
-        regions[name].wait_for("SELECT revision FROM quorate.schema_version", "4")?;
+        regions[name].wait_for("SELECT revision > 4 FROM quorate.schema_version", "t")?;
         regions.wait_streams()?;
         regions["us"].migrate(&format!("ALTER TABLE book ADD {name} real DEFAULT random()"))?;
         regions.check_whole()?;

@@ -44,6 +44,7 @@ pub(super) const FUNCTIONS: &[&str] = &[
     include_str!("sql/changes/waiting.sql"),
     include_str!("sql/changes/hold.sql"),
     include_str!("sql/changes/capture.sql"),
+    include_str!("sql/changes/checks.sql"),
     include_str!("sql/changes/replay.sql"),
     include_str!("sql/join/admit.sql"),
     include_str!("sql/join/offer.sql"),

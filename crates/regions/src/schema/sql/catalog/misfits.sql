@@ -1,7 +1,8 @@
 -- Finds the tables that regions cannot exchange.
 
 -- All reasons why regions would not end equal with a table under a rule.
-CREATE OR REPLACE FUNCTION quorate.misfits(exchanged regclass, rule jsonb) RETURNS SETOF text LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION quorate.misfits(exchanged regclass, rule jsonb) RETURNS SETOF text
+LANGUAGE plpgsql STABLE AS $$
 DECLARE
     is_whole boolean := quorate.has_schemas();
     key text[] := quorate.key(exchanged);
@@ -9,52 +10,71 @@ DECLARE
     family oid[] := ARRAY(SELECT quorate.family(exchanged));
 BEGIN
     RETURN QUERY SELECT why FROM pg_class c, LATERAL (VALUES
-        (NOT is_whole AND (relkind <> 'r' OR relpersistence <> 'p' OR EXISTS (SELECT FROM pg_inherits WHERE c.oid IN (inhrelid, inhparent))),
+        (NOT is_whole AND (relkind <> 'r' OR relpersistence <> 'p'
+            OR EXISTS (SELECT FROM pg_inherits WHERE c.oid IN (inhrelid, inhparent))),
             'is not an ordinary table: [regions.tables] supports no views, partitions or unlogged tables'),
-        (is_whole AND relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE c.oid IN (inhrelid, inhparent)),
+        (is_whole AND relkind = 'r' AND EXISTS (SELECT FROM pg_inherits
+            WHERE c.oid IN (inhrelid, inhparent)),
             'uses inheritance, which regions do not support: use PARTITION BY'),
-        (is_whole AND EXISTS (SELECT FROM pg_class p WHERE p.oid = ANY (family) AND (p.relkind = 'f' OR p.relpersistence <> 'p')),
+        (is_whole AND EXISTS (SELECT FROM pg_class p
+            WHERE p.oid = ANY (family) AND (p.relkind = 'f' OR p.relpersistence <> 'p')),
             'has a foreign or unlogged partition, whose rows cannot travel: detach the partition'),
         (key = '{}' AND NOT is_whole, 'needs a primary key'),
-        (key = '{}' AND is_whole AND (rule ? 'owner' OR rule ? 'merge'), 'needs a primary key for its rule'),
-        (key = '{}' AND is_whole AND EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisunique),
+        (key = '{}' AND is_whole AND (rule ? 'owner' OR rule ? 'merge'),
+            'needs a primary key for its rule'),
+        (key = '{}' AND is_whole
+            AND EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisunique),
             'has a unique key that cannot identify its rows: add a primary key'),
-        (EXISTS (SELECT FROM pg_index i WHERE indrelid = ANY (family) AND indrelid <> c.oid AND indisunique
+        (EXISTS (SELECT FROM pg_index i
+            WHERE indrelid = ANY (family) AND indrelid <> c.oid AND indisunique
                  AND NOT EXISTS (SELECT FROM pg_inherits WHERE inhrelid = i.indexrelid)),
             'has a unique key on a single partition: create the key on the partitioned table'),
         (EXISTS (SELECT FROM pg_index, pg_opclass o WHERE indexrelid = key_index
                  AND o.oid = ANY (indclass) AND opcnamespace <> 'pg_catalog'::regnamespace),
             'has an extension''s type in its primary key, which regions do not support'),
-        (EXISTS (SELECT FROM pg_index WHERE indrelid = ANY (family) AND (indisexclusion OR NOT indimmediate)),
+        (EXISTS (SELECT FROM pg_index
+            WHERE indrelid = ANY (family) AND (indisexclusion OR NOT indimmediate)),
             'has an exclusion or deferrable constraint, which cannot hold across regions'),
-        (EXISTS (SELECT FROM pg_rewrite WHERE ev_class = ANY (family) AND is_instead AND ev_type <> '1' AND ev_enabled IN ('A', 'R')),
+        (EXISTS (SELECT FROM pg_rewrite WHERE ev_class = ANY (family) AND is_instead
+            AND ev_type <> '1' AND ev_enabled IN ('A', 'R')),
             'has an INSTEAD rule that would replace the changes of other regions: use ENABLE RULE, without ALWAYS or REPLICA'),
         (NOT is_whole AND EXISTS (SELECT FROM quorate.columns(exchanged) WHERE attgenerated <> ''),
             'has a generated column, which [regions.tables] does not support'),
         (is_whole AND EXISTS (SELECT FROM quorate.columns(exchanged) WHERE attgenerated = 'v'),
             'has a virtual generated column, with which PostgreSQL sends no updates: make it STORED'),
-        (is_whole AND EXISTS (SELECT FROM quorate.columns(exchanged) WHERE attgenerated <> '' AND attname = ANY (key)),
+        (is_whole AND EXISTS (SELECT FROM quorate.columns(exchanged)
+            WHERE attgenerated <> '' AND attname = ANY (key)),
             'has a generated column in its primary key, which regions do not support'),
-        (EXISTS (SELECT FROM quorate.columns(exchanged) JOIN pg_type t ON atttypid IN (t.oid, t.typarray)
-                 WHERE attgenerated = '' AND t.oid < 16384 AND (typcategory = 'Z' AND typname <> 'char' OR typname = 'gtsvector'
-                     OR typtype = 'c' AND EXISTS (SELECT FROM quorate.columns(typrelid) WHERE atttypid = 'pg_node_tree'::regtype))),
+        (EXISTS (SELECT FROM quorate.columns(exchanged)
+            JOIN pg_type t ON atttypid IN (t.oid, t.typarray)
+                 WHERE attgenerated = '' AND t.oid < 16384
+                     AND (typcategory = 'Z' AND typname <> 'char' OR typname = 'gtsvector'
+                     OR typtype = 'c' AND EXISTS (SELECT FROM quorate.columns(typrelid)
+                         WHERE atttypid = 'pg_node_tree'::regtype))),
             'has a column of an internal type such as pg_node_tree, whose values PostgreSQL cannot read back: make it text'),
-        (key <> '{}' AND EXISTS (SELECT FROM quorate.columns(exchanged) WHERE attidentity = 'a' AND attname <> ALL (key)),
+        (key <> '{}' AND EXISTS (SELECT FROM quorate.columns(exchanged)
+            WHERE attidentity = 'a' AND attname <> ALL (key)),
             'has an identity column outside its primary key: make it GENERATED BY DEFAULT'),
         (rule ? 'owner' AND NOT EXISTS (
             SELECT FROM quorate.columns(exchanged) JOIN pg_type t ON t.oid = atttypid
-            WHERE attname = rule ->> 'owner' AND attnotnull AND attgenerated = '' AND typcategory IN ('S', 'E')),
-            format('needs a column %I of type text, NOT NULL, for the owner', coalesce(rule ->> 'owner', ''))),
+            WHERE attname = rule ->> 'owner' AND attnotnull AND attgenerated = ''
+                AND typcategory IN ('S', 'E')),
+            format('needs a column %I of type text, NOT NULL, for the owner',
+                coalesce(rule ->> 'owner', ''))),
         (rule ? 'owner' AND key <> '{}' AND rule ->> 'owner' <> ALL (key) AND NOT EXISTS (
             SELECT FROM quorate.sequences(exchanged) s WHERE is_integer AND s.name = ANY (key)),
             'needs the owner or a serial column in its primary key, or two regions could insert one key'),
-        (rule ? 'merge' AND EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisunique AND indexrelid <> key_index),
+        (rule ? 'merge' AND EXISTS (SELECT FROM pg_index
+            WHERE indrelid = c.oid AND indisunique AND indexrelid <> key_index),
             'has a second unique key, which conflict = "merge" does not support'),
-        (rule ? 'function' AND (is_whole OR rule ->> 'judge' = (SELECT name FROM quorate.home)) AND NOT EXISTS (
+        (rule ? 'function' AND (is_whole OR rule ->> 'judge' = (SELECT name FROM quorate.home))
+            AND NOT EXISTS (
             SELECT FROM pg_proc JOIN pg_namespace n ON n.oid = pronamespace
             WHERE nspname || '.' || proname = rule ->> 'function' AND prorettype = reltype
-                AND NOT proretset AND pronargs = 2 AND proargtypes[0] = reltype AND proargtypes[1] = reltype),
-            format('needs the function %s(%s, %2$s) that returns %2$s', rule ->> 'function', exchanged))
+                AND NOT proretset AND pronargs = 2 AND proargtypes[0] = reltype
+                AND proargtypes[1] = reltype),
+            format('needs the function %s(%s, %2$s) that returns %2$s', rule ->> 'function',
+                exchanged))
     ) reasons (applies, why) WHERE c.oid = exchanged AND applies;
     RETURN QUERY SELECT format('cannot merge column %I: %s', m.name, why)
     FROM jsonb_each_text(rule -> 'merge') m (name, kind)
@@ -68,12 +88,14 @@ BEGIN
             WHEN kind = 'set' AND (typcategory <> 'A' OR typtype = 'd' OR NOT attnotnull)
             THEN 'a set must be an array, NOT NULL'
             WHEN kind IN ('counter', 'set') AND EXISTS (
-                SELECT FROM pg_constraint WHERE conrelid = exchanged AND contype = 'c' AND attnum = ANY (conkey))
+                SELECT FROM pg_constraint
+                WHERE conrelid = exchanged AND contype = 'c' AND attnum = ANY (conkey))
             THEN 'its CHECK constraint cannot hold across regions: drop the constraint'
         END AS why) reason
     WHERE why IS NOT NULL;
 END $$;
 
 -- The first of these reasons, or null.
-CREATE OR REPLACE FUNCTION quorate.unfit(exchanged regclass, rule jsonb) RETURNS text LANGUAGE sql STABLE
+CREATE OR REPLACE FUNCTION quorate.unfit(exchanged regclass, rule jsonb) RETURNS text
+LANGUAGE sql STABLE
 RETURN (SELECT why FROM quorate.misfits(exchanged, rule) why LIMIT 1);

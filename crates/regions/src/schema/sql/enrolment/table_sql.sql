@@ -1,19 +1,25 @@
--- Generates the SQL of one exchanged table. It names only the columns of the key and of the rule, so other
--- columns may change. It is SQL itself, because an event trigger enrols a new table.
+-- Generates the SQL of one exchanged table. It names only the columns of the key and of the rule,
+-- so other columns may change. It is SQL itself, because an event trigger enrols a new table.
 
--- Joins a template for each column of the key: %1$s is its number from 1, %2$s its name, %3$s its type.
-CREATE OR REPLACE FUNCTION quorate.each_key(exchanged regclass, template text, separator text DEFAULT ', ') RETURNS text
+-- Joins a template for each column of the key: %1$s is its number from 1, %2$s its name, %3$s its
+-- type.
+CREATE OR REPLACE FUNCTION quorate.each_key(exchanged regclass, template text,
+    separator text DEFAULT ', ') RETURNS text
 LANGUAGE sql STABLE
-RETURN (SELECT string_agg(format(template, k, quorate.quoted(name), format_type(atttypid, -1)), separator ORDER BY k)
-        FROM unnest(quorate.key(exchanged)) WITH ORDINALITY key (name, k) JOIN quorate.columns(exchanged) ON attname = name);
+RETURN (SELECT string_agg(format(template, k, quorate.quoted(name), format_type(atttypid, -1)),
+    separator ORDER BY k)
+        FROM unnest(quorate.key(exchanged)) WITH ORDINALITY key (name, k)
+            JOIN quorate.columns(exchanged) ON attname = name);
 
--- The query of `quorate.states`. Parameters: the key before the first one, the last key, the horizon, and
--- the most keys. `only_recent` leaves out the plain rows from before the horizon.
-CREATE OR REPLACE FUNCTION quorate.states_sql(e quorate.exchanged, only_recent boolean) RETURNS text LANGUAGE plpgsql STABLE AS $$
+-- The query of `quorate.states`. Parameters: the key before the first one, the last key, the
+-- horizon, and the most keys. `only_recent` leaves out the plain rows from before the horizon.
+CREATE OR REPLACE FUNCTION quorate.states_sql(e quorate.exchanged, only_recent boolean) RETURNS text
+LANGUAGE plpgsql STABLE AS $$
 DECLARE
     own text := quorate.each_key(e.relid, 't.%2$s');
     names text := quorate.each_key(e.relid, 'key%1$s');
-    key text := format('jsonb_build_array(%s)', quorate.each_key(e.relid, 'format(''%%s'', n.key%1$s)'));
+    key text := format('jsonb_build_array(%s)',
+        quorate.each_key(e.relid, 'format(''%%s'', n.key%1$s)'));
     within text := '($1 IS NULL OR (%1$s) > (%2$s)) AND ($2 IS NULL OR (%1$s) <= (%3$s))';
     after text := quorate.each_key(e.relid, '($1::jsonb ->> (%1$s - 1))::%3$s');
     last text := quorate.each_key(e.relid, '($2::jsonb ->> (%1$s - 1))::%3$s');
@@ -36,10 +42,12 @@ BEGIN
             FROM quorate.part p, quorate.version(p.xmin) v
             WHERE table_name = %L AND p.key = %s AND (writer <> '' OR coalesce(p.at, v.at) >= $3)$sql$, e.name, key)
         ELSE 'NULL' END,
-        own, quorate.scan(e.relid), format(within, own, after, last), coalesce(quorate.travels(e.relid), 'true'),
+        own, quorate.scan(e.relid), format(within, own, after, last),
+            coalesce(quorate.travels(e.relid), 'true'),
         names, e.id, format(within, names, after, last), quorate.each_key(e.relid, 'n.key%1$s'),
         quorate.each_key(e.relid, 'k.key%1$s'),
-        CASE WHEN only_recent THEN format('AND %s >= quorate.moment(greatest($3, 1))', quorate.commit_time_sql()) END,
+        CASE WHEN only_recent
+            THEN format('AND %s >= quorate.moment(greatest($3, 1))', quorate.commit_time_sql()) END,
         quorate.each_key(e.relid, '%1$s'));
 END $$;
 
@@ -49,13 +57,15 @@ RETURN format('coalesce(pg_xact_commit_timestamp(t.xmin), CASE WHEN age(t.xmin) 
     (SELECT first FROM quorate.commit_time ORDER BY saved_at, first LIMIT 1));
 
 -- The query of `quorate.last_key`: the greatest key that `quorate.states` would return.
-CREATE OR REPLACE FUNCTION quorate.last_key_sql(e quorate.exchanged) RETURNS text LANGUAGE sql STABLE
+CREATE OR REPLACE FUNCTION quorate.last_key_sql(e quorate.exchanged) RETURNS text
+LANGUAGE sql STABLE
 RETURN format($sql$
     SELECT jsonb_build_array(%1$s)::text
     FROM ((SELECT %2$s FROM %3$s t WHERE %4$s ORDER BY %5$s LIMIT 1)
           UNION (SELECT %6$s FROM quorate.keys_%7$s WHERE kind <> 'version' AND NOT stays ORDER BY %5$s LIMIT 1)
           ORDER BY %5$s LIMIT 1) n (%6$s)$sql$,
-    quorate.each_key((e).relid, 'format(''%%s'', n.key%1$s)'), quorate.each_key((e).relid, 't.%2$s'), quorate.scan((e).relid),
+    quorate.each_key((e).relid, 'format(''%%s'', n.key%1$s)'),
+        quorate.each_key((e).relid, 't.%2$s'), quorate.scan((e).relid),
     coalesce(quorate.travels((e).relid), 'true'), quorate.each_key((e).relid, '%1$s DESC'),
     quorate.each_key((e).relid, 'key%1$s'), (e).id);
 
@@ -66,28 +76,37 @@ RETURN (
             WHEN 'max' THEN 'NEW.%1$s := greatest(NEW.%1$s%2$s, OLD.%1$s);'
             WHEN 'min' THEN 'NEW.%1$s := least(NEW.%1$s%2$s, OLD.%1$s);'
             ELSE 'NEW.%1$s := ARRAY(SELECT DISTINCT e%2$s FROM unnest(NEW.%1$s) e WHERE e IS NOT NULL ORDER BY 1);' END,
-        quorate.quoted(name), CASE WHEN attcollation <> 0 THEN ' COLLATE "C"' END), ' ' ORDER BY attname)
-    FROM jsonb_each_text((e).rule -> 'merge') m (name, kind) JOIN quorate.columns((e).relid) ON attname = name
+        quorate.quoted(name), CASE WHEN attcollation <> 0 THEN ' COLLATE "C"' END), ' '
+            ORDER BY attname)
+    FROM jsonb_each_text((e).rule -> 'merge') m (name, kind)
+        JOIN quorate.columns((e).relid) ON attname = name
     WHERE kind <> 'counter');
 
 -- Whether the trigger's row OLD or NEW may leave its region.
-CREATE OR REPLACE FUNCTION quorate.travels_sql(exchanged regclass, which text) RETURNS text LANGUAGE sql STABLE
-RETURN coalesce('(SELECT ' || quorate.travels(exchanged) || ' FROM (SELECT ' || which || '.*) t)', 'true');
+CREATE OR REPLACE FUNCTION quorate.travels_sql(exchanged regclass, which text) RETURNS text
+LANGUAGE sql STABLE
+RETURN coalesce('(SELECT ' || quorate.travels(exchanged) || ' FROM (SELECT ' || which || '.*) t)',
+    'true');
 
 -- The statements that check a row's owner, or an integer key that a sequence may have given.
-CREATE OR REPLACE FUNCTION quorate.checks_sql(e quorate.exchanged) RETURNS text LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION quorate.checks_sql(e quorate.exchanged) RETURNS text
+LANGUAGE plpgsql STABLE AS $$
 DECLARE
     key text[] := quorate.key(e.relid);
-    serial text := (SELECT k FROM unnest(key) k WHERE k IN (SELECT name FROM quorate.sequences(e.relid) WHERE is_integer) LIMIT 1);
+    serial text := (SELECT k FROM unnest(key) k
+        WHERE k IN (SELECT name FROM quorate.sequences(e.relid) WHERE is_integer) LIMIT 1);
     -- A type's owner can define its cast to text. Only built-in types have no schema here.
-    owner text := (SELECT CASE WHEN format_type(atttypid, -1) LIKE '%.%' THEN 'rtrim(concat(%s.%s))' ELSE '%s.%s::text' END
+    owner text := (SELECT CASE WHEN format_type(atttypid, -1) LIKE '%.%' THEN 'rtrim(concat(%s.%s))'
+        ELSE '%s.%s::text' END
                    FROM quorate.columns(e.relid) WHERE attname = e.rule ->> 'owner');
 BEGIN
     IF owner IS NULL THEN
         RETURN (SELECT format('IF TG_OP = ''INSERT'' THEN PERFORM quorate.check_key(%s, NEW.%s); END IF;',
-                    CASE WHEN quorate.scan(e.relid) LIKE 'ONLY %' THEN 'TG_RELID' ELSE 'pg_partition_root(TG_RELID)' END,
+                    CASE WHEN quorate.scan(e.relid) LIKE 'ONLY %' THEN 'TG_RELID'
+                        ELSE 'pg_partition_root(TG_RELID)' END,
                     quorate.quoted(attname))
-                FROM quorate.columns(e.relid) WHERE attname = serial OR key = ARRAY[attname::text COLLATE "default"] AND atttypid IN (20, 21, 23));
+                FROM quorate.columns(e.relid) WHERE attname = serial
+                    OR key = ARRAY[attname::text COLLATE "default"] AND atttypid IN (20, 21, 23));
     END IF;
     RETURN format($sql$
         IF TG_OP = 'INSERT' THEN
@@ -104,13 +123,16 @@ BEGIN
         ELSIF TG_OP = 'UPDATE' AND %2$s <> %1$s THEN
             PERFORM quorate.check_transfer(TG_RELID, %2$s, NOT %4$s);
         END IF;$sql$,
-        format(owner, 'OLD', quorate.quoted(e.rule ->> 'owner')), format(owner, 'NEW', quorate.quoted(e.rule ->> 'owner')),
-        CASE WHEN serial IS NULL OR e.rule ->> 'owner' = ANY (key) THEN 'NULL' ELSE 'NEW.' || quorate.quoted(serial) END,
+        format(owner, 'OLD', quorate.quoted(e.rule ->> 'owner')),
+            format(owner, 'NEW', quorate.quoted(e.rule ->> 'owner')),
+        CASE WHEN serial IS NULL OR e.rule ->> 'owner' = ANY (key) THEN 'NULL'
+            ELSE 'NEW.' || quorate.quoted(serial) END,
         quorate.travels_sql(e.relid, 'NEW'));
 END $$;
 
 -- The merged columns of the trigger's row OLD or NEW, as JSON.
-CREATE OR REPLACE FUNCTION quorate.merged_sql(e quorate.exchanged, which text) RETURNS text LANGUAGE sql STABLE
+CREATE OR REPLACE FUNCTION quorate.merged_sql(e quorate.exchanged, which text) RETURNS text
+LANGUAGE sql STABLE
 RETURN (
     SELECT string_agg(format('jsonb_build_object(%L, %s)', name, format(CASE kind
             WHEN 'set' THEN 'ARRAY(SELECT format(''%%s'', e) FROM unnest(%1$s) e WHERE e IS NOT NULL)'
@@ -118,11 +140,13 @@ RETURN (
         which || '.' || quorate.quoted(name))), ' || ' ORDER BY name COLLATE "C")
     FROM jsonb_each_text((e).rule -> 'merge') m (name, kind));
 
--- The body of the row trigger. It waits for the clock, checks the owner, and writes tombstones and parts.
--- Most keys have no record, and the first query finds that out cheaply.
-CREATE OR REPLACE FUNCTION quorate.written_sql(e quorate.exchanged) RETURNS text LANGUAGE plpgsql STABLE AS $$
+-- The body of the row trigger. It waits for the clock, checks the owner, and writes tombstones and
+-- parts. Most keys have no record, and the first query finds that out cheaply.
+CREATE OR REPLACE FUNCTION quorate.written_sql(e quorate.exchanged) RETURNS text
+LANGUAGE plpgsql STABLE AS $$
 DECLARE
-    -- Every role may use the function of a partitioned table, so it must refuse the rows of any other.
+    -- Every role may use the function of a partitioned table, so it must refuse the rows of any
+    -- other.
     own_rows_only text := CASE WHEN quorate.scan(e.relid) LIKE 'ONLY %' THEN '' ELSE format($sql$
         IF pg_partition_root(TG_RELID) IS DISTINCT FROM %L::regclass THEN
             RAISE insufficient_privilege USING MESSAGE = 'this trigger''s function belongs to another table';
@@ -134,7 +158,9 @@ DECLARE
         END IF;$sql$;
 BEGIN
     IF quorate.oid_columns(e.relid) <> '{}' THEN
-        checks := checks || format(' PERFORM quorate.check_large_objects(TG_RELID, OLD, NEW) WHERE %s;', quorate.travels_sql(e.relid, 'NEW'));
+        checks := checks
+            || format(' PERFORM quorate.check_large_objects(TG_RELID, OLD, NEW) WHERE %s;',
+                quorate.travels_sql(e.relid, 'NEW'));
     END IF;
     IF quorate.key(e.relid) = '{}' THEN
         RETURN format('BEGIN %s IF TG_OP <> ''INSERT'' THEN PERFORM quorate.check_keyless(TG_RELID); END IF; RETURN NULL; END',
@@ -169,7 +195,8 @@ BEGIN
             RETURN NULL;
         END$sql$,
         quorate.each_key(e.relid, 'OLD.%2$s = NEW.%2$s', ' AND '), checks, e.id,
-        quorate.each_key(e.relid, 'k.key%1$s = OLD.%2$s', ' AND '), quorate.each_key(e.relid, 'k.key%1$s = NEW.%2$s', ' AND '),
+        quorate.each_key(e.relid, 'k.key%1$s = OLD.%2$s', ' AND '),
+            quorate.each_key(e.relid, 'k.key%1$s = NEW.%2$s', ' AND '),
         quorate.checks_sql(e),
         -- For other regions, a row that must stay from now on is deleted.
         CASE WHEN quorate.travels(e.relid) IS NULL THEN 'quorate_is_gone' ELSE format(
@@ -185,5 +212,6 @@ BEGIN
                     CASE WHEN TG_OP = 'UPDATE' AND NOT quorate_is_gone THEN %5$s END, %6$s);
             END IF;$sql$,
             e.name, e.rule -> 'merge', quorate.each_key(e.relid, 'format(''%%s'', OLD.%2$s)'),
-            quorate.each_key(e.relid, 'format(''%%s'', NEW.%2$s)'), quorate.merged_sql(e, 'OLD'), quorate.merged_sql(e, 'NEW')) END);
+            quorate.each_key(e.relid, 'format(''%%s'', NEW.%2$s)'), quorate.merged_sql(e, 'OLD'),
+                quorate.merged_sql(e, 'NEW')) END);
 END $$;

@@ -2,7 +2,8 @@
 
 -- See changes/capture.sql. These come before Quorate's others, and before most of a user's.
 CREATE EVENT TRIGGER aa_quorate_1_start ON ddl_command_start EXECUTE FUNCTION quorate.note_author();
-CREATE EVENT TRIGGER aa_quorate_2_start ON ddl_command_start EXECUTE FUNCTION quorate.before_change();
+CREATE EVENT TRIGGER aa_quorate_2_start
+    ON ddl_command_start EXECUTE FUNCTION quorate.before_change();
 CREATE EVENT TRIGGER aa_quorate_drop ON sql_drop EXECUTE FUNCTION quorate.during_change();
 CREATE EVENT TRIGGER aa_quorate_rewrite ON table_rewrite EXECUTE FUNCTION quorate.during_change();
 CREATE EVENT TRIGGER aa_quorate_1_end ON ddl_command_end EXECUTE FUNCTION quorate.note_author();
@@ -23,7 +24,8 @@ ALTER EVENT TRIGGER quorate_index ENABLE ALWAYS;
 
 -- See rights/access.sql.
 CREATE EVENT TRIGGER quorate_use ON ddl_command_end WHEN TAG IN (
-    'CREATE TABLE', 'ALTER TABLE', 'CREATE INDEX', 'CREATE TRIGGER', 'CREATE FUNCTION', 'ALTER FUNCTION',
+    'CREATE TABLE', 'ALTER TABLE', 'CREATE INDEX', 'CREATE TRIGGER', 'CREATE FUNCTION',
+        'ALTER FUNCTION',
     'CREATE SEQUENCE', 'ALTER SEQUENCE', 'ALTER TYPE', 'ALTER DOMAIN', 'ALTER EXTENSION')
 EXECUTE FUNCTION quorate.follow_schema();
 ALTER EVENT TRIGGER quorate_use ENABLE ALWAYS;

@@ -6,7 +6,9 @@ LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     other text;
 BEGIN
-    IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = session_user AND rolcanlogin AND rolvaliduntil > now()) THEN
+    IF NOT EXISTS (SELECT FROM pg_roles
+        WHERE rolname = session_user AND rolcanlogin AND rolvaliduntil > now())
+    THEN
         RAISE 'the token is used or expired: run `quorate region token` again';
     END IF;
     SELECT m ->> 'name' INTO other FROM jsonb_array_elements(quorate.members()) m
@@ -17,7 +19,9 @@ BEGIN
         RAISE 'the joining cluster is region % already: remove that region first', other;
     ELSIF (SELECT stage FROM quorate.home) <> 'active' THEN
         RAISE 'this region takes no writes: get a token from another region';
-    ELSIF (SELECT count(*) FILTER (WHERE origin IS NOT NULL) >= 7 OR max(number) >= 63 FROM quorate.region) THEN
+    ELSIF (SELECT count(*) FILTER (WHERE origin IS NOT NULL) >= 7 OR max(number) >= 63
+        FROM quorate.region)
+    THEN
         RAISE 'this join would exceed a limit: Quorate supports 8 regions at once, and 64 including removed ones';
     END IF;
     RETURN (SELECT coalesce(jsonb_object_agg(name, jsonb_build_object('rule', rule,
@@ -33,7 +37,8 @@ BEGIN
     PERFORM quorate.add_region(member - 'heir' - 'removal' || jsonb_build_object('number',
         (SELECT max((m ->> 'number')::int) + 1 FROM jsonb_array_elements(quorate.members()) m)));
     EXECUTE format('ALTER ROLE %I NOLOGIN', session_user);
-    RETURN jsonb_build_object('members', quorate.members(), 'horizon', (SELECT horizon FROM quorate.heartbeat));
+    RETURN jsonb_build_object('members', quorate.members(), 'horizon',
+        (SELECT horizon FROM quorate.heartbeat));
 END $$;
 
 -- Why no further region could work like this one.
@@ -43,7 +48,8 @@ BEGIN
     RETURN QUERY SELECT format('sequence %s gives blocks of keys, which would overlap from the 33rd region on, counting removed ones: '
         'give the sequence and its applications an increment of 1', seq)
     FROM quorate.stepped JOIN pg_sequence ON seqrelid = seq
-    WHERE step > 64 AND EXISTS (SELECT FROM jsonb_array_elements(quorate.members()) m WHERE (m -> 'number')::int >= 31);
+    WHERE step > 64 AND EXISTS (SELECT FROM jsonb_array_elements(quorate.members()) m
+        WHERE (m -> 'number')::int >= 31);
 END $$;
 
 CREATE OR REPLACE FUNCTION quorate.reject_join(obstacles text[]) RETURNS void LANGUAGE plpgsql AS $$

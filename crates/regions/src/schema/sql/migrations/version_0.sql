@@ -25,7 +25,8 @@ GRANT EXECUTE ON FUNCTION
     pg_replication_origin_xact_setup
 TO quorate_apply;
 -- One origin for repairs and one for parked rows. Changes with an origin reach no other region.
-SELECT pg_replication_origin_create(name) FROM unnest('{quorate:repair,quorate:parked}'::text[]) name
+SELECT pg_replication_origin_create(name)
+FROM unnest('{quorate:repair,quorate:parked}'::text[]) name
 WHERE pg_replication_origin_oid(name) IS NULL;
 
 CREATE SCHEMA quorate;
@@ -94,8 +95,8 @@ CREATE TABLE quorate.heartbeat (
 );
 INSERT INTO quorate.heartbeat DEFAULT VALUES;
 
--- The exchanged tables. Each has a table quorate.keys_<id> with its tombstones, its parked rows, and
--- versions that differ from a row's commit timestamp.
+-- The exchanged tables. Each has a table quorate.keys_<id> with its tombstones, its parked rows,
+-- and versions that differ from a row's commit timestamp.
 CREATE TABLE quorate.exchanged (
     id int NOT NULL UNIQUE,
     name text PRIMARY KEY,
@@ -120,8 +121,9 @@ CREATE TABLE quorate.column_name (
     PRIMARY KEY (relid, name)
 );
 
--- Each region's share of a row's merged columns. `writer` is a region, '*' and a column for the value
--- from before the rule, or '' for the row's last delete. `at` is null in the region that wrote it.
+-- Each region's share of a row's merged columns. `writer` is a region, '*' and a column for the
+-- value from before the rule, or '' for the row's last delete. `at` is null in the region that
+-- wrote it.
 CREATE TABLE quorate.part (
     table_name text,
     key jsonb,
@@ -133,8 +135,8 @@ CREATE TABLE quorate.part (
 );
 CREATE INDEX ON quorate.part (table_name) WHERE writer = '';
 
--- A row is null where a region had deleted it. `remote_old_row` is the row before the peer's change.
--- `state` is 'decided', 'waiting' for the judge, or 'open' for an operator.
+-- A row is null where a region had deleted it. `remote_old_row` is the row before the peer's
+-- change. `state` is 'decided', 'waiting' for the judge, or 'open' for an operator.
 CREATE TABLE quorate.conflict (
     id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     at timestamptz NOT NULL DEFAULT clock_timestamp(),

@@ -19,11 +19,13 @@ CREATE TABLE IF NOT EXISTS quorate.commit_time (
 );
 CREATE INDEX IF NOT EXISTS commit_time_saved_at ON quorate.commit_time (saved_at);
 
--- One row: the next transaction ID to save, with its epoch, and a time before that transaction began.
+-- One row: the next transaction ID to save, with its epoch, and a time before that transaction
+-- began.
 CREATE TABLE IF NOT EXISTS quorate.commit_mark (next bigint, after timestamptz);
 INSERT INTO quorate.commit_mark SELECT WHERE NOT EXISTS (SELECT FROM quorate.commit_mark);
 
--- The parked rows that equal the row `original` but for a generated key. `at` is the twin's version.
+-- The parked rows that equal the row `original` but for a generated key. `at` is the twin's
+-- version.
 CREATE TABLE IF NOT EXISTS quorate.twin (
     table_name text,
     key jsonb,
@@ -42,9 +44,10 @@ BEGIN
 EXCEPTION WHEN duplicate_object THEN
 END $$;
 
--- The names under which exchanged tables have used objects. A session of the applier may still have such
--- a name in its statements, so the object that takes the name over counts as used too.
-CREATE TABLE IF NOT EXISTS quorate.used_name (relid regclass, kind text, id oid, name text, is_trusted boolean);
+-- The names under which exchanged tables have used objects. A session of the applier may still have
+-- such a name in its statements, so the object that takes the name over counts as used too.
+CREATE TABLE IF NOT EXISTS quorate.used_name (relid regclass, kind text, id oid, name text,
+    is_trusted boolean);
 
 -- The sequences that give values to the table.
 ALTER TABLE quorate.exchanged ADD IF NOT EXISTS sequences regclass[] NOT NULL DEFAULT '{}';
@@ -72,7 +75,8 @@ CREATE TABLE IF NOT EXISTS quorate.agreement (
 -- The applier opens no session, and peers read no rows, while this table has rows.
 CREATE TABLE IF NOT EXISTS quorate.obstacle (description text NOT NULL);
 
--- One row. Every schema change shares its lock. A change that makes an exchanged table use an untrusted
--- role's object updates the row, so no other transaction changes that object without seeing the new use.
+-- One row. Every schema change shares its lock. A change that makes an exchanged table use an
+-- untrusted role's object updates the row, so no other transaction changes that object without
+-- seeing the new use.
 CREATE TABLE IF NOT EXISTS quorate.code_lock (changes bigint NOT NULL DEFAULT 0);
 INSERT INTO quorate.code_lock SELECT WHERE NOT EXISTS (SELECT FROM quorate.code_lock);

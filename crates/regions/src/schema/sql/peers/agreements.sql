@@ -1,4 +1,5 @@
--- Two regions exchange a table only after they agree that its rows from before the rule fit together.
+-- Two regions exchange a table only after they agree that its rows from before the rule fit
+-- together.
 
 -- How each exchanged table stands with a peer. A table that is older than tokens has an empty one.
 CREATE OR REPLACE FUNCTION quorate.standings(peer text) RETURNS json LANGUAGE sql STABLE
@@ -21,7 +22,9 @@ BEGIN
         RAISE 'this region does not exchange table %: name it as [regions.tables] does', exchanged;
     END IF;
     INSERT INTO quorate.agreement
-    SELECT name, exchanged, coalesce((SELECT token FROM quorate.enrolment WHERE table_name = exchanged), ''), '*'
+    SELECT name, exchanged,
+        coalesce((SELECT token FROM quorate.enrolment WHERE table_name = exchanged), ''), '*'
     FROM quorate.region WHERE heir IS NULL
-    ON CONFLICT (region, table_name) DO UPDATE SET (ours, theirs) = (excluded.ours, excluded.theirs);
+    ON CONFLICT (region, table_name) DO UPDATE
+        SET (ours, theirs) = (excluded.ours, excluded.theirs);
 END $$;

@@ -8,21 +8,27 @@ RETURN 'region_' || translate(region, '-', '_');
 
 -- The rule and the primary key of each exchanged table. Regions must agree on both.
 CREATE OR REPLACE FUNCTION quorate.rules() RETURNS jsonb LANGUAGE sql STABLE
-RETURN (SELECT coalesce(jsonb_object_agg(name, jsonb_build_object('rule', rule, 'key', quorate.key(relid))), '{}')
+RETURN (SELECT coalesce(jsonb_object_agg(name,
+    jsonb_build_object('rule', rule, 'key', quorate.key(relid))), '{}')
         FROM quorate.exchanged);
 
 -- All regions, this one first.
 CREATE OR REPLACE FUNCTION quorate.members() RETURNS jsonb LANGUAGE sql STABLE
-RETURN (SELECT jsonb_agg(to_jsonb(m)) FROM (SELECT name, cluster, number, gateways, verifier FROM quorate.home) m)
-    || (SELECT coalesce(jsonb_agg(to_jsonb(r) - '{origin,slot_made,done_at}'::text[] ORDER BY name), '[]') FROM quorate.region r);
+RETURN (SELECT jsonb_agg(to_jsonb(m))
+    FROM (SELECT name, cluster, number, gateways, verifier FROM quorate.home) m)
+    || (SELECT coalesce(jsonb_agg(to_jsonb(r) - '{origin,slot_made,done_at}'::text[] ORDER BY name),
+        '[]') FROM quorate.region r);
 
--- Schedules a copy of one table, or of all, from one peer, or from all. A running copy starts again.
+-- Schedules a copy of one table, or of all, from one peer, or from all. A running copy starts
+-- again.
 CREATE OR REPLACE FUNCTION quorate.need_copy(peer text, exchanged text) RETURNS void LANGUAGE sql
 BEGIN ATOMIC
-    DELETE FROM quorate.copy WHERE region = coalesce(peer, region) AND table_name = coalesce(exchanged, table_name);
+    DELETE FROM quorate.copy
+    WHERE region = coalesce(peer, region) AND table_name = coalesce(exchanged, table_name);
     INSERT INTO quorate.copy (region, table_name)
     SELECT r.name, e.name FROM quorate.region r, quorate.exchanged e
-    WHERE r.heir IS NULL AND r.name = coalesce(peer, r.name) AND e.name = coalesce(exchanged, e.name)
+    WHERE r.heir IS NULL AND r.name = coalesce(peer, r.name)
+        AND e.name = coalesce(exchanged, e.name)
     ORDER BY e.name;
 END;
 
@@ -70,9 +76,10 @@ BEGIN
                 'rules', (SELECT rules FROM quorate.heartbeat)) FROM quorate.home);
 END $$;
 
--- The region that calls. Fails while a drill cuts this region off. The functions that read rows for a peer
--- run as the applier, and fail while there are obstacles.
-CREATE OR REPLACE FUNCTION quorate.caller() RETURNS TABLE (name text, is_removed boolean) LANGUAGE plpgsql AS $$
+-- The region that calls. Fails while a drill cuts this region off. The functions that read rows for
+-- a peer run as the applier, and fail while there are obstacles.
+CREATE OR REPLACE FUNCTION quorate.caller() RETURNS TABLE (name text, is_removed boolean)
+LANGUAGE plpgsql AS $$
 BEGIN
     IF pg_is_in_recovery() THEN
         RAISE 'the gateway routed this connection to a standby instead of the writer';
@@ -81,7 +88,8 @@ BEGIN
     ELSIF current_user = 'quorate_apply' AND EXISTS (SELECT FROM quorate.obstacle) THEN
         RAISE '%', quorate.code_problem();
     END IF;
-    RETURN QUERY SELECT r.name, r.heir IS NOT NULL FROM quorate.region r WHERE quorate.role_of(r.name) = session_user;
+    RETURN QUERY SELECT r.name, r.heir IS NOT NULL FROM quorate.region r
+        WHERE quorate.role_of(r.name) = session_user;
     IF NOT FOUND THEN
         RAISE 'role % belongs to no region', session_user;
     END IF;

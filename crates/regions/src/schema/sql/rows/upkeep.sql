@@ -2,7 +2,8 @@
 
 -- The rows that wait to become visible, and why.
 CREATE OR REPLACE FUNCTION quorate.parked_rows()
-RETURNS TABLE (table_name text, "row" jsonb, region text, at timestamptz, because text) LANGUAGE plpgsql AS $$
+RETURNS TABLE (table_name text, "row" jsonb, region text, at timestamptz, because text)
+LANGUAGE plpgsql AS $$
 DECLARE
     one record;
 BEGIN
@@ -22,13 +23,15 @@ DECLARE
 BEGIN
     FOR one IN SELECT id, name FROM quorate.exchanged ORDER BY name LOOP
         RETURN QUERY EXECUTE format(
-            'SELECT $1 FROM quorate.keys_%s WHERE kind IN (''parked'', ''missing'') LIMIT 1', one.id) USING one.name;
+            'SELECT $1 FROM quorate.keys_%s WHERE kind IN (''parked'', ''missing'') LIMIT 1',
+                one.id) USING one.name;
     END LOOP;
 END $$;
 
 -- Removes up to `most` tombstones and versions of each table that no change can still need. Returns
 -- whether more may be left. A tombstone without a known time stays, so saved timestamps go last.
-CREATE OR REPLACE FUNCTION quorate.forget(before bigint, most int) RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION quorate.forget(before bigint, most int) RETURNS boolean
+LANGUAGE plpgsql AS $$
 DECLARE
     one record;
     removed int;
@@ -43,7 +46,8 @@ BEGIN
         has_more := has_more OR removed = most;
     END LOOP;
     DELETE FROM quorate.part WHERE ctid = ANY (ARRAY(
-        SELECT ctid FROM quorate.part WHERE writer = '' AND coalesce(at, quorate.committed(xmin)) < before
+        SELECT ctid FROM quorate.part
+        WHERE writer = '' AND coalesce(at, quorate.committed(xmin)) < before
         LIMIT most FOR UPDATE SKIP LOCKED));
     GET DIAGNOSTICS removed = ROW_COUNT;
     IF has_more OR removed = most THEN
@@ -64,15 +68,20 @@ BEGIN
     FOR one IN
         SELECT conname, conrelid::regclass AS child, confrelid::regclass AS parent,
             (SELECT 'ONLY' FROM pg_class t WHERE t.oid = conrelid AND relkind <> 'p') AS only_child,
-            (SELECT 'ONLY' FROM pg_class t WHERE t.oid = confrelid AND relkind <> 'p') AS only_parent,
+            (SELECT 'ONLY' FROM pg_class t
+                WHERE t.oid = confrelid AND relkind <> 'p') AS only_parent,
             string_agg(format('c.%I IS NOT NULL', c.attname), ' AND ') AS refers,
-            string_agg(format('p.%I OPERATOR(%s.%s) c.%I', p.attname, oprnamespace::regnamespace, oprname, c.attname), ' AND ') AS matches
-        FROM quorate.foreign_keys(), unnest(conkey, confkey, conpfeqop) AS k (child, parent, equals),
+            string_agg(format('p.%I OPERATOR(%s.%s) c.%I', p.attname, oprnamespace::regnamespace,
+                oprname, c.attname), ' AND ') AS matches
+        FROM quorate.foreign_keys(),
+            unnest(conkey, confkey, conpfeqop) AS k (child, parent, equals),
             pg_attribute c, pg_attribute p, pg_operator o
-        WHERE (c.attrelid, c.attnum, p.attrelid, p.attnum, o.oid) = (conrelid, k.child, confrelid, k.parent, k.equals)
+        WHERE (c.attrelid, c.attnum, p.attrelid, p.attnum, o.oid) = (conrelid, k.child, confrelid,
+            k.parent, k.equals)
         GROUP BY conname, conrelid, confrelid
     LOOP
-        CONTINUE WHEN NOT (quorate.is_safe_to_read(one.child) AND quorate.is_safe_to_read(one.parent));
+        CONTINUE WHEN NOT (quorate.is_safe_to_read(one.child)
+            AND quorate.is_safe_to_read(one.parent));
         RETURN QUERY EXECUTE format(
             'SELECT $1, count(*) FROM %s %s c WHERE %s AND NOT EXISTS (SELECT FROM %s %s p WHERE %s) HAVING count(*) > 0',
             one.only_child, one.child, one.refers, one.only_parent, one.parent, one.matches)
@@ -80,7 +89,8 @@ BEGIN
     END LOOP;
 END $$;
 
--- Records this region's rows and deletes after `until` as conflicts: the other regions may lack them.
+-- Records this region's rows and deletes after `until` as conflicts: the other regions may lack
+-- them.
 CREATE OR REPLACE FUNCTION quorate.list_unsent(until bigint) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     one record;
@@ -95,6 +105,7 @@ BEGIN
                  quorate.version(writer) v
              WHERE v.at > $2 AND v.region = (SELECT name FROM quorate.home)',
             quorate.each_key(one.relid, 'format(''%%s'', t.%2$s)'), quorate.scan(one.relid),
-            quorate.each_key(one.relid, 'format(''%%s'', t.key%1$s)'), one.id) USING one.name, until;
+            quorate.each_key(one.relid, 'format(''%%s'', t.key%1$s)'), one.id)
+                USING one.name, until;
     END LOOP;
 END $$;

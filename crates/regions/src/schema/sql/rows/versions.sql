@@ -25,18 +25,23 @@ BEGIN
     END IF;
     until := least(ended, mark.next + most);
     INSERT INTO quorate.commit_time
-    SELECT min(id), quorate.micros(clock_timestamp()), array_agg(coalesce(v.timestamp, mark.after) ORDER BY id),
+    SELECT min(id), quorate.micros(clock_timestamp()), array_agg(coalesce(v.timestamp, mark.after)
+        ORDER BY id),
         array_agg(v.roident ORDER BY id)
-    FROM (SELECT n % 4294967296 FROM generate_series(mark.next, until - 1) n WHERE n % 4294967296 >= 3) ids (id),
+    FROM (SELECT n % 4294967296 FROM generate_series(mark.next, until - 1) n
+        WHERE n % 4294967296 >= 3) ids (id),
         pg_xact_commit_timestamp_origin(id::text::xid) v
     GROUP BY id / per_row
-    ON CONFLICT (first) DO UPDATE SET (saved_at, times, origins) = (excluded.saved_at, excluded.times, excluded.origins);
+    ON CONFLICT (first) DO UPDATE
+        SET (saved_at, times, origins) = (excluded.saved_at, excluded.times, excluded.origins);
     UPDATE quorate.commit_mark
-    SET next = greatest(until, mark.next), after = CASE WHEN until = unused THEN now() ELSE mark.after END;
+    SET next = greatest(until, mark.next),
+        after = CASE WHEN until = unused THEN now() ELSE mark.after END;
     RETURN until < ended;
 END $$;
 
-CREATE OR REPLACE FUNCTION quorate.saved_time(xid) RETURNS timestamptz LANGUAGE plpgsql STABLE STRICT AS $$
+CREATE OR REPLACE FUNCTION quorate.saved_time(xid) RETURNS timestamptz
+LANGUAGE plpgsql STABLE STRICT AS $$
 DECLARE
     id bigint := $1::text::bigint;
 BEGIN
@@ -44,7 +49,8 @@ BEGIN
             WHERE first <= id ORDER BY first DESC LIMIT 1);
 END $$;
 
-CREATE OR REPLACE FUNCTION quorate.saved_origin(xid) RETURNS oid LANGUAGE plpgsql STABLE STRICT AS $$
+CREATE OR REPLACE FUNCTION quorate.saved_origin(xid) RETURNS oid
+LANGUAGE plpgsql STABLE STRICT AS $$
 DECLARE
     id bigint := $1::text::bigint;
 BEGIN
@@ -55,11 +61,13 @@ END $$;
 -- The version of a row that a transaction wrote. It is (0, '') only if all regions have the row and
 -- its timestamp is gone, or if a copy has stamped it 2000-01-01.
 -- pg_dump writes invalid SQL for this function if its parameter has no name.
-CREATE OR REPLACE FUNCTION quorate.version(given xid) RETURNS TABLE (at bigint, region text) LANGUAGE sql STABLE
+CREATE OR REPLACE FUNCTION quorate.version(given xid) RETURNS TABLE (at bigint, region text)
+LANGUAGE sql STABLE
 BEGIN ATOMIC
     SELECT CASE WHEN is_known THEN quorate.micros(v.timestamp) ELSE 0 END,
         CASE WHEN is_known THEN coalesce(
-            (SELECT r.name FROM quorate.region r WHERE r.origin = coalesce(v.roident, quorate.saved_origin($1))),
+            (SELECT r.name FROM quorate.region r
+                WHERE r.origin = coalesce(v.roident, quorate.saved_origin($1))),
             (SELECT h.name FROM quorate.home h)) ELSE '' END
     FROM (SELECT coalesce(c.timestamp, quorate.saved_time($1)) AS timestamp, c.roident
           FROM pg_xact_commit_timestamp_origin($1) c OFFSET 0) v,

@@ -84,7 +84,9 @@ impl Column {
 impl Table {
     /// The table of this name, if this region exchanges it.
     pub(crate) async fn find(db: &mut Connection, name: &str) -> Result<Option<Self>, Error> {
-        let sql = "SELECT quorate.describe(relid) FROM quorate.exchanged WHERE name = $1";
+        // The names must have their schemas, even if a table's function has changed the search path.
+        let sql = "SELECT quorate.describe(relid) FROM quorate.exchanged WHERE name = $1
+                   AND pg_catalog.set_config('search_path', 'pg_catalog', true) IS NOT NULL";
         json(db, sql, &[Some(name)]).await
     }
 

@@ -17,6 +17,9 @@ use crate::rules::types::first_difference;
 pub(crate) type Types = BTreeMap<String, BTreeMap<String, String>>;
 
 /// Describes the columns of some tables, with all enums, domains and composite types in them.
+///
+/// PostgreSQL omits the schemas of the search path from names, and a table's function may have changed
+/// that path in either region's session. So the query sets it before it prints a name.
 pub(crate) const TYPES: &str = r#"
     SELECT coalesce(json_object_agg(nspname || '.' || relname, (
         SELECT json_object_agg(a.attname, concat_ws(', where ', format_type(a.atttypid, a.atttypmod), (
@@ -38,7 +41,8 @@ pub(crate) const TYPES: &str = r#"
             END) details (detail))))
         FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped)), '{}')
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
-    WHERE relkind = 'r' AND nspname || '.' || relname = ANY ($1::text[])"#;
+    WHERE relkind = 'r' AND nspname || '.' || relname = ANY ($1::text[])
+        AND pg_catalog.set_config('search_path', 'pg_catalog', true) IS NOT NULL"#;
 
 /// The values that added columns of exchanged tables have in the rows from before.
 pub(crate) const DEFAULTS: &str = "

@@ -176,3 +176,31 @@ fn no_exchanged_row_refers_to_a_large_object() -> Result<()> {
     us.run("CREATE UNLOGGED TABLE uploads AS SELECT oid FROM pg_largeobject_metadata")?;
     regions.check_whole()
 }
+
+/// The check runs in the sessions that write rows. The planner also runs the index's call in those
+/// that read rows for a peer.
+const SETS_PATH: &str = "
+    CREATE FUNCTION set_path(path text) RETURNS int LANGUAGE plpgsql
+        AS $$ BEGIN EXECUTE 'SET search_path = ' || path; RETURN 0; END $$;
+    CREATE FUNCTION planned() RETURNS int LANGUAGE plpgsql IMMUTABLE
+        AS $$ BEGIN RETURN public.set_path('public'); END $$;
+    CREATE TYPE mood AS ENUM ('good');
+    CREATE TABLE a (id int PRIMARY KEY CHECK (id > set_path('public')), m mood);
+    CREATE TABLE b (id int PRIMARY KEY CHECK (id > set_path('pg_catalog')), m mood);
+    CREATE INDEX ON b ((id + planned()));
+    INSERT INTO a VALUES (1, 'good'); INSERT INTO b VALUES (1, 'good')";
+
+#[test]
+#[ignore = "long"]
+fn a_trusted_function_may_set_the_search_path() -> Result<()> {
+    let _scenario = Scenario::new("tables' functions change the search path of Quorate's sessions");
+    let regions = before_join(SETS_PATH, "")?;
+    regions.join_last()?;
+    for (region, id) in regions.all.iter().zip(2..) {
+        region.run(&format!("INSERT INTO public.a VALUES ({id}, 'good')"))?;
+        region.run(&format!("INSERT INTO public.b VALUES ({id}, 'good')"))?;
+        region.run(&format!("UPDATE public.b SET m = NULL WHERE id = {id}"))?;
+    }
+    regions.wait_for("SELECT count(*) FROM public.a JOIN public.b USING (id)", "3")?;
+    regions.check("public.a public.b")
+}

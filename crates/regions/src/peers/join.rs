@@ -34,6 +34,23 @@ const ACCEPT_STEPS: &str = "
         SELECT seq FROM quorate.sequences(quorate.relid($1)) JOIN pg_sequence ON seqrelid = seq
         WHERE $2::text::jsonb -> seq::text = to_jsonb(seqincrement)))";
 
+/// A region's roles, in the form of `quorate.describe_roles`. Every release answers this.
+const ROLES: &str = "
+    SELECT jsonb_agg(to_jsonb(r) - 'rolconfig' || jsonb_build_object('member_of', ARRAY(
+        SELECT to_jsonb(m) || jsonb_build_object('name', pg_get_userbyid(roleid))
+        FROM pg_auth_members m WHERE member = r.oid)))
+    FROM pg_roles r WHERE rolname !~ '^pg_'";
+
+/// Fails if a role that both clusters have would act with other rights here. Single tables bring no
+/// roles along, so a membership in a role that this cluster lacks does not count.
+const COMPARE_ROLES: &str = "
+    SELECT quorate.reject_join(ARRAY(SELECT what || ': ' || remedy FROM quorate.role_differences((
+        SELECT jsonb_agg(r || jsonb_build_object('member_of', ARRAY(
+            SELECT m FROM jsonb_array_elements(r -> 'member_of') m
+            WHERE to_regrole(quote_ident(m ->> 'name')) IS NOT NULL)))
+        FROM jsonb_array_elements($1::text::jsonb) r WHERE NOT quorate.is_own_role(r ->> 'rolname')
+    ), $2, false)))";
+
 /// A connection to the region that made a token, which would accept this cluster.
 pub struct Invitation {
     connection: Connection,
@@ -45,6 +62,8 @@ pub struct Invitation {
     tables: BTreeMap<String, Offered>,
     /// The answer to [`INCREMENTS`].
     increments: Option<String>,
+    /// The answer to [`ROLES`].
+    roles: Option<String>,
     /// The whole schemas.
     offer: Option<Received>,
 }
@@ -180,8 +199,9 @@ impl Invitation {
         let tables = if offer.is_some() { BTreeMap::new() } else { tables };
         let answer = connection.query(INCREMENTS, &[]).await;
         let increments = single(answer.map_err(Error::peer(address))?);
+        let roles = single(connection.query(ROLES, &[]).await.map_err(Error::peer(address))?);
         let address = address.to_owned();
-        Ok(Self { connection, address, from, encoding, tables, increments, offer })
+        Ok(Self { connection, address, from, encoding, tables, increments, roles, offer })
     }
 
     /// Whether the regions exchange whole schemas.
@@ -271,6 +291,8 @@ impl Invitation {
         if let Some(offer) = &self.offer {
             offer.install(admin).await?;
             me["has_schemas"] = true.into();
+        } else {
+            admin.0.execute(COMPARE_ROLES, &[&self.roles, &self.from]).await?;
         }
         for (name, Offered { rule, definition: theirs }) in &self.tables {
             let table = admin.fit(name, rule).await?;

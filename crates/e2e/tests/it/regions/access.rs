@@ -2,11 +2,11 @@
 
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use quorate_e2e::regions::{Region, Regions};
 use quorate_e2e::{Cluster, Scenario, postgres};
 
-use super::{latest_for, pair};
+use super::{latest_for, newest, pair};
 
 const SCHEMA: &str = "
     CREATE ROLE app LOGIN PASSWORD 'app'; ALTER DATABASE shop OWNER TO app; SET ROLE app;
@@ -90,4 +90,23 @@ fn other_encodings_are_rejected() -> Result<()> {
     let error = eu.apply(&regions.document("eu", &latest_for("t"))).err();
     ensure!(error.is_some_and(|error| format!("{error:#}").contains("the encoding SQL_ASCII")));
     Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_join_of_single_tables_compares_roles() -> Result<()> {
+    let _scenario = Scenario::new("a role has other rights in the joining cluster");
+    let both = "CREATE TABLE t (id int PRIMARY KEY); CREATE ROLE staff";
+    let in_us = "CREATE ROLE only_us; CREATE ROLE app LOGIN IN ROLE staff, only_us";
+    let in_eu = "CREATE ROLE only_eu IN ROLE staff; CREATE ROLE app BYPASSRLS IN ROLE pg_monitor";
+    let mut regions = Regions::new(both, &latest_for("t"));
+    regions.add(Region::start("us", Cluster::of(1), &format!("{both}; {in_us}"))?)?;
+    regions.connect(Region::start("eu", newest(1)?, &format!("{both}; {in_eu}"))?)?;
+    let refusal = format!("{:#}", regions.join_last().err().context("eu has joined")?);
+    for remedy in ["ALTER ROLE app NOBYPASSRLS", "GRANT staff TO app", "REVOKE pg_monitor FROM app"]
+    {
+        ensure!(refusal.contains(remedy), "{refusal} lacks {remedy:?}");
+        regions["eu"].run(remedy)?;
+    }
+    regions.join_last()
 }

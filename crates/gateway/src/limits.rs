@@ -177,8 +177,13 @@ pub const EVICTIONS_MAX: u32 = 8;
 pub const VACATING_MAX: usize = 256;
 
 /// Pauses before the rounds that close those connections.
-pub const VACATE_PAUSES: [Duration; 3] =
-    [Duration::ZERO, Duration::from_millis(100), Duration::from_millis(900)];
+pub const VACATE_PAUSES: [Duration; 5] = [
+    Duration::ZERO,
+    Duration::from_millis(100),
+    Duration::from_millis(900),
+    Duration::from_millis(1500),
+    Duration::from_millis(1500),
+];
 
 /// Longest time for all rounds: PostgreSQL's own wait for other sessions (`CountOtherDBBackends`).
 pub const VACATE_WAIT: Duration = Duration::from_secs(5);

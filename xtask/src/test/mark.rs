@@ -57,7 +57,6 @@ impl Mark {
             mark.is_long || !mark.needs.is_empty(),
             "the mark {reason:?} does not say when the test runs: add `long` or a need"
         );
-        ensure!(mark.is_long || !mark.is_alone, "the mark {reason:?} has `alone`: add `long`");
         Ok(mark)
     }
 
@@ -86,9 +85,7 @@ mod tests {
 
     #[test]
     fn no_mark_switches_a_test_off() {
-        for reason in
-            ["", "flaky", "alone", "alone, root", "long, alnoe", "long, x min", "release 9.9.9"]
-        {
+        for reason in ["", "flaky", "alone", "long, alnoe", "long, x min", "release 9.9.9"] {
             assert!(Mark::parse(reason).is_err(), "{reason}");
         }
     }

@@ -231,6 +231,7 @@ fn main_tests(
         let join = || building.join().map_err(|_| anyhow!("a build panicked"))?;
         times.step("wait for further builds", |_| join())
     })?;
+    run("tests that run alone", &plan.alone, times)?;
     run("model checks", &plan.models, times)?;
     run("upgrade tests", &plan.upgrades, times)
 }

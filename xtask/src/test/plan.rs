@@ -48,6 +48,8 @@ pub struct Selection<'a> {
 pub struct Plan {
     pub units: Vec<Test>,
     pub end_to_end: Vec<Test>,
+    /// The tests that need the machine for themselves and are not long.
+    pub alone: Vec<Test>,
     /// The tests that need optimization and are not long.
     pub models: Vec<Test>,
     /// The tests with an earlier release that are not long.
@@ -90,6 +92,8 @@ impl Plan {
                 plan.upgrades.push(test);
             } else if test.mark.needs.contains(&Need::Optimized) {
                 plan.models.push(test);
+            } else if test.mark.is_alone {
+                plan.alone.push(test);
             } else if test.is_end_to_end() {
                 plan.end_to_end.push(test);
             } else {
@@ -111,7 +115,7 @@ impl Plan {
     }
 
     pub fn is_empty(&self) -> bool {
-        [&self.units, &self.end_to_end, &self.models, &self.upgrades]
+        [&self.units, &self.end_to_end, &self.alone, &self.models, &self.upgrades]
             .iter()
             .all(|tests| tests.is_empty())
             && self.long.is_empty()

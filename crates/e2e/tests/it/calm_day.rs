@@ -9,7 +9,7 @@ use quorate_e2e::calm_day::{CalmDay, Chore, Deaths};
 use quorate_e2e::needs;
 
 #[test]
-#[ignore = "pg18, 3 min"]
+#[ignore = "alone, pg18, 3 min"]
 fn chores_disturb_nobody_after_a_take_over_and_a_dead_writer_is_replaced() -> Result<()> {
     let keep = std::env::var_os("QUORATE_E2E_LOGS");
     let day = CalmDay {

@@ -29,9 +29,7 @@ const MORE_PROBES: &str = "
 #[ignore = "long, 1 min"]
 fn regions_run_no_owners_code_as_a_superuser() -> Result<()> {
     let owner = "CREATE ROLE shop; ALTER DATABASE shop OWNER TO shop; SET LOCAL ROLE shop";
-    // Regions trust this owner with the applier's session, and stop if its search path changes.
-    let probes = PROBES.replace("SET search_path = trap, pg_catalog, public", "SELECT");
-    let us = Region::start("us", Cluster::of(1), &format!("{owner}; {probes} {MORE_PROBES}"))?;
+    let us = Region::start("us", Cluster::of(1), &format!("{owner}; {PROBES} {MORE_PROBES}"))?;
     let eu = Region::empty("eu", Cluster::of(1))?;
     let log = |region: &Region| log_of(&region.cluster, "n1", "postgresql.log");
     let logs = [log(&us)?, log(&eu)?];

@@ -3,67 +3,86 @@
 //! All functions are pure: no IO, no clock, no randomness, no async, no logging.
 //! The same functions run in production, in the model checker and in the simulator.
 
-pub mod admission;
-pub mod alert;
-pub mod authority;
-pub mod backfill;
-pub mod backup;
-mod backup_id;
+// Names, units and text that all topics use.
 pub mod because;
 pub mod calendar;
-pub mod candidates;
-pub mod combinations;
-pub mod commit_visibility;
-pub mod compatibility;
-pub mod contract;
-pub mod coordinator;
-pub mod copies;
-pub mod defaults;
-pub mod disk;
-pub mod document;
-pub mod drain;
-pub mod drill;
-pub mod failback;
-pub mod finding;
-pub mod findings;
-pub mod fitness;
-pub mod follow;
-pub mod forecast;
-pub mod fresh;
-pub mod gateway;
-pub mod health;
 pub mod human_readable;
 pub mod ids;
-pub mod invariant;
-pub mod lag;
 pub mod limits;
-pub mod log_level;
-pub mod node;
-pub mod observed;
-pub mod overlap;
 pub mod progress;
-pub mod region;
-pub mod replay;
-pub mod report;
-pub mod role;
 mod secret;
-pub mod shards;
-pub mod silent_server;
+pub mod time;
+pub mod visible;
+
+// The replicated state, and the cluster document.
+pub mod combinations;
+pub mod compatibility;
+pub mod defaults;
+pub mod document;
+pub mod role;
 pub mod sizing;
-pub mod slots;
-pub mod slowness;
 pub mod state;
+
+// Who writes: elections, leases and a node's own decisions.
+pub mod admission;
+pub mod authority;
+pub mod candidates;
+pub mod coordinator;
+pub mod disk;
+pub mod drain;
+pub mod failback;
+pub mod invariant;
+pub mod node;
+pub mod report;
+pub mod upstream;
+
+// What nodes report about themselves, and conclude about each other.
+pub mod fitness;
+pub mod health;
+pub mod observed;
+pub mod silent_server;
+pub mod slowness;
 pub mod status;
+pub mod symptoms;
+mod vitals;
+
+// Commits, and what clients may see.
+pub mod commit_visibility;
+pub mod fresh;
+pub mod gateway;
+pub mod log_level;
+pub mod overlap;
+
+// Replication lag and replay.
+pub mod contract;
+pub mod forecast;
+pub mod lag;
+pub mod replay;
+
+// Problems, and the checks that find them.
+pub mod alert;
+pub mod drill;
+pub mod finding;
+pub mod findings;
+pub mod validation;
+
+// Backups, and clusters that follow.
+pub mod backup;
+mod backup_id;
+pub mod follow;
+
+// Logical replication.
+pub mod copies;
+pub mod region;
+pub mod slots;
 mod stream_breaks;
 pub mod streams;
-pub mod symptoms;
-pub mod tables;
-pub mod time;
 pub mod upgrade;
-pub mod upstream;
-pub mod validation;
-pub mod visible;
-mod vitals;
+
+// Shards and quorum tables.
+pub mod backfill;
+pub mod shards;
+pub mod tables;
 
 pub use authority::commit_rule::{Policy, Rule};
 pub use because::Because;

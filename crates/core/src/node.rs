@@ -4,6 +4,7 @@
 //! change. Actions are idempotent, and contain the term in which they were decided.
 
 mod follower;
+pub mod intake;
 mod standby;
 mod writer_term;
 

@@ -8,6 +8,7 @@ use quorate_core::authority::Phase;
 use quorate_core::authority::lease::Voters;
 use quorate_core::compatibility::FORMAT;
 use quorate_core::health::{Effect, GateWord};
+use quorate_core::node::intake::{self, SwitchoverStep};
 use quorate_core::node::{self, Action, Data, Feed, Job, NodeView, Promise, Server};
 use quorate_core::report::Report;
 use quorate_core::state::{Change, NodeKind};
@@ -16,7 +17,7 @@ use quorate_core::status::{
 };
 use quorate_core::{Because, NodeId, State, Term, limits};
 
-use super::{Agent, JobEnd, Running};
+use super::{Agent, JobEnd};
 use quorate_core::limits::{
     CYCLE, DISK_HEALTHY, DISK_STUCK_AFTER, FEEDBACK_SILENCE, HUNG_AFTER, REJOIN_WAIT, YIELD,
 };
@@ -61,6 +62,7 @@ impl World {
 
     pub(super) fn take_in(&mut self, node: usize) {
         let now = self.moment(node);
+        let me = self.hosts[node].name;
         let names = self.hosts.iter().map(|h| h.name).collect();
         let voters = Voters { names, ..Voters::default() };
         let stuck = self.disk_stuck(node) >= DISK_STUCK_AFTER;
@@ -75,19 +77,10 @@ impl World {
         agent.table.set_strict(document.strict_reads);
         agent.table.set_suspect_after(document.suspect_after());
         let breach = agent.watch.record(&state.authority).cloned();
-        if agent.surrender.as_ref().is_some_and(|s| s.term < term) {
-            agent.surrender = None;
-        }
-        if agent.report.as_ref().is_some_and(|r| r.term != term) {
-            agent.report = None;
-        }
-        let stale = |r: &Running| {
-            r.term < term
-                && (matches!(r.job, Job::Clone | Job::Rewind) || incomplete && r.job == Job::Start)
-        };
-        if agent.job.as_ref().is_some_and(stale) {
-            agent.job = None;
-        }
+        let authority = &state.authority;
+        agent.surrender.take_if(|it| intake::forgets_surrender(authority, it.term));
+        agent.report.take_if(|it| intake::forgets_report(authority, it.term));
+        agent.job.take_if(|it| intake::cancels_job(authority, it.job, it.term, incomplete));
         let mut drop_plan = None;
         if let Some(reign) = &mut agent.reign {
             if let Some(until) = agent.table.lease_until(now) {
@@ -99,8 +92,8 @@ impl World {
                 disk.is_some_and(|ms| u128::from(ms) < DISK_HEALTHY.as_millis())
             });
             reign.own.stuck = (stuck && healthy).then_some(SurrenderReason::Disk);
-            match (&state.authority.switchover, &reign.gave_up) {
-                (None, _) => {
+            match intake::switchover_step(authority, reign.own.term, reign.gave_up.as_deref()) {
+                SwitchoverStep::Resume => {
                     reign.gave_up = None;
                     if reign.drain.take().is_some() {
                         reign.own.drained = false;
@@ -116,17 +109,13 @@ impl World {
                         }
                     }
                 }
-                (Some(_), Some(why)) => {
-                    let because = Because::new("op-switchover", why.clone());
-                    drop_plan = Some(Change::DropSwitchover { term: reign.own.term, because });
-                }
-                (Some(_), None) => {}
+                SwitchoverStep::Drop(change) => drop_plan = Some(*change),
+                SwitchoverStep::Continue => {}
             }
         }
-        let writer_status =
-            state.authority.writer.and_then(|w| agent.table.status_of(w)?.writer.clone());
-        let waits = writer_status.is_some_and(|w| w.term == term && !w.serving);
-        agent.writer_waits = waits.then(|| agent.writer_waits.unwrap_or(now));
+        let writer =
+            intake::other_writer(authority, me, |it| agent.table.status_of(it)?.writer.clone());
+        agent.writer_waits = intake::writer_waits(writer.as_ref(), agent.writer_waits, now);
         self.effect(node, effect);
         self.noticed(breach);
         if let Some(change) = drop_plan {

@@ -22,22 +22,23 @@ use quorate_postgres::{
 use quorate_replication::{Ceiling, RelayOptions, RelaySocket, Rounds};
 use tokio::sync::{Notify, watch};
 
-use crate::limits::{FREEZE_WAIT, POSITION_POLL, PROMOTE_WAIT, START_WAIT};
+use crate::shared::limits::{FREEZE_WAIT, POSITION_POLL, PROMOTE_WAIT, START_WAIT};
 
 mod access;
-pub(crate) mod alter_system;
 mod answers;
 pub(crate) mod deleted_data;
 mod log;
 mod marks;
 mod origin;
 mod recovery_progress;
+pub mod rehearsal;
 mod settings;
+pub mod spare;
 mod tail;
 mod unlogged;
 mod version;
 pub(crate) mod wake_postmaster;
-pub(crate) mod wraparound;
+
 use marks::{ASKS, FED, MUTE, REWOUND, SPOILT};
 pub use settings::Part;
 pub use tail::Seam;

@@ -20,19 +20,22 @@ use quorate_link::{Heartbeats, Links, clock};
 use quorate_replication::{Aggregator, Gate};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use crate::alerts::no_leader::NoMajorityAlert;
-use crate::alerts::{Host, Pending};
-use crate::backup::Backups;
 use crate::database::Database;
-use crate::follow::Following;
-use crate::health::Health;
-use crate::lag::Lags;
-use crate::promise::PromiseFile;
-use crate::regions::Regions;
-use crate::slots::Slots;
-use crate::slots::anchor::Anchor;
-use crate::validation::Turn;
-use crate::writer_term::Reigning;
+use crate::features::alerts::no_leader::NoMajorityAlert;
+use crate::features::alerts::{Host, Pending};
+use crate::features::backup::Backups;
+use crate::features::follow::Following;
+use crate::features::lag::Lags;
+use crate::features::regions::Regions;
+use crate::features::slots::Slots;
+use crate::features::slots::anchor::Anchor;
+use crate::features::validation::Turn;
+use crate::shared::health::Health;
+use crate::shared::promise::PromiseFile;
+use crate::term::reign::Reigning;
+
+pub mod records;
+pub mod while_writer;
 
 /// The identity and services from which a [`Node`] is built.
 pub struct Parts {
@@ -95,7 +98,7 @@ pub struct Node {
     /// The replication slots of the local server, and the disk that holds its WAL.
     pub slots: Slots,
     /// The list with which the writer warms its standbys.
-    pub buffers: crate::warm::Buffers,
+    pub buffers: crate::features::warm::Buffers,
     /// Lets only one validation query run at a time.
     pub validation: Turn,
     /// Lets logical slots continue after a change of writer.
@@ -107,7 +110,7 @@ pub struct Node {
     /// What this node knows of the cluster that follows or leads.
     pub following: Following,
     /// Its part in planned work.
-    pub draining: crate::drain::Draining,
+    pub draining: crate::term::drain::Draining,
     /// Alerts that do not fire yet.
     pub pending: Pending,
     /// The alert `no-majority` of this node.
@@ -115,16 +118,16 @@ pub struct Node {
     /// Facts about this host.
     pub vitals: Host,
     /// Whether this host has what the data needs.
-    pub fitness: crate::fitness::Checks,
+    pub fitness: crate::features::fitness::Checks,
     /// The symptoms that other tasks than their own thread find.
-    pub symptoms: crate::symptoms::Reported,
+    pub symptoms: crate::features::symptoms::Reported,
     coordinator: Mutex<Because>,
 }
 
 impl Node {
     /// Puts the parts together. The receiver belongs to [`crate::run::run`].
     pub fn new(parts: Parts) -> (Arc<Self>, mpsc::Receiver<Order>) {
-        let (orders, inbox) = mpsc::channel(crate::limits::MESSAGES_MAX);
+        let (orders, inbox) = mpsc::channel(crate::shared::limits::MESSAGES_MAX);
         let node = Self {
             no_majority: NoMajorityAlert::read(parts.told.clone()),
             parts,
@@ -329,9 +332,10 @@ impl Node {
             warnings: Vec::new(),
             findings: Vec::new(),
             breaches,
-            alerts: crate::alerts::told(self, &state),
-            backups: crate::backup::standing(&state, word.as_ref()).filter(|_| state.lead.leads()),
-            region: crate::regions::summary(&document, word.as_ref()),
+            alerts: crate::features::alerts::told(self, &state),
+            backups: crate::features::backup::standing(&state, word.as_ref())
+                .filter(|_| state.lead.leads()),
+            region: crate::features::regions::summary(&document, word.as_ref()),
             follow: self.following.status(self, &state),
             nodes,
         };

@@ -15,16 +15,20 @@ use quorate_link::clock;
 use quorate_postgres::{Promoted, history as timeline_history};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::dial_ahead::Dialled;
-use crate::limits::{
+use crate::node::{Node, Order};
+use crate::run::perform::{self, Message, Outcome, Running, spawn_proposal};
+use crate::shared::limits::{
     CONFIRM_RETRY, CYCLE, IDLE_SUSPECT_MIN, LEASE_LOOK, MESSAGES_MAX, PROBE_GRACE, REJOIN_WAIT,
     YIELD,
 };
-use crate::node::{Node, Order};
-use crate::perform::{self, Message, Outcome, Running, spawn_proposal};
-use crate::wal_feed::FeedNews;
-use crate::writer_term::Reign;
+use crate::term::reign::Reign;
+use crate::wal::dial_ahead::Dialled;
+use crate::wal::feed::FeedNews;
 
+pub mod coordinator;
+pub(crate) mod new_data;
+pub(crate) mod perform;
+pub(crate) mod replay_conflicts;
 mod status;
 
 /// A timeline's history: where each ancestor ended, oldest first.
@@ -102,18 +106,21 @@ pub async fn run(node: Arc<Node>, mut orders: mpsc::Receiver<Order>) -> std::io:
         quorate_tasks::spawn("deleted-data", deleted_data);
         quorate_tasks::spawn("server-watch", database.watch_server());
     }
-    crate::symptoms::start(Arc::clone(&node))?;
-    quorate_tasks::spawn("lag", crate::lag::run(Arc::clone(&node)));
-    quorate_tasks::spawn("replay-conflicts", crate::replay_conflicts::run(Arc::clone(&node)));
-    quorate_tasks::spawn("wal-retention", crate::slots::wal_retention::run(Arc::clone(&node)));
-    quorate_tasks::spawn("validation", crate::validation::run(Arc::clone(&node)));
-    quorate_tasks::spawn("alerts", crate::alerts::run(Arc::clone(&node)));
-    quorate_tasks::spawn("fitness", crate::fitness::run(Arc::clone(&node)));
-    quorate_tasks::spawn("wraparound", crate::database::wraparound::run(Arc::clone(&node)));
-    quorate_tasks::spawn("standby-reads", crate::drain::watch_reads(Arc::clone(&node)));
-    quorate_tasks::spawn("failback", crate::failback::run(Arc::clone(&node)));
-    quorate_tasks::spawn("warm", crate::warm::run(Arc::clone(&node)));
-    quorate_tasks::spawn("analyze", crate::analyze::run(Arc::clone(&node)));
+    crate::features::symptoms::start(Arc::clone(&node))?;
+    quorate_tasks::spawn("lag", crate::features::lag::run(Arc::clone(&node)));
+    quorate_tasks::spawn("replay-conflicts", crate::run::replay_conflicts::run(Arc::clone(&node)));
+    quorate_tasks::spawn(
+        "wal-retention",
+        crate::features::slots::wal_retention::run(Arc::clone(&node)),
+    );
+    quorate_tasks::spawn("validation", crate::features::validation::run(Arc::clone(&node)));
+    quorate_tasks::spawn("alerts", crate::features::alerts::run(Arc::clone(&node)));
+    quorate_tasks::spawn("fitness", crate::features::fitness::run(Arc::clone(&node)));
+    quorate_tasks::spawn("wraparound", crate::features::vitals::wraparound::run(Arc::clone(&node)));
+    quorate_tasks::spawn("standby-reads", crate::term::drain::watch_reads(Arc::clone(&node)));
+    quorate_tasks::spawn("failback", crate::features::failback::run(Arc::clone(&node)));
+    quorate_tasks::spawn("warm", crate::features::warm::run(Arc::clone(&node)));
+    quorate_tasks::spawn("analyze", crate::features::analyze::run(Arc::clone(&node)));
     if memory.promise == Promise::Lost {
         quorate_tasks::spawn("confirm-state", confirm(Arc::clone(&node), messages.clone()));
     }

@@ -125,7 +125,7 @@ pub async fn start(
     if checked.obstacles.is_empty() {
         let Checked { obstacles, notes } = if is_whole {
             let work = rehearsal::of_move_in(database, (&other, &here), &login, &ask.database);
-            quorate_agent::rehearsal::rehearse(database, Box::pin(work)).await?
+            quorate_agent::database::rehearsal::rehearse(database, Box::pin(work)).await?
         } else {
             Box::pin(rehearsal::of_copy_out(database, (&here, &other), &chosen, &ask.database))
                 .await?

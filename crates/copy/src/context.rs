@@ -4,8 +4,8 @@ use std::convert::Infallible;
 
 use quorate_agent::database::Database;
 use quorate_agent::node::Node;
-use quorate_agent::progress::Progress;
-use quorate_agent::records::{Job, Jobs};
+use quorate_agent::node::records::{Job, Jobs};
+use quorate_agent::shared::progress::Progress;
 use quorate_api::copies::ComparedTable;
 use quorate_core::copies::{ChosenTable, TableCopy};
 use quorate_core::limits::COPY_SLOT_BYTES;

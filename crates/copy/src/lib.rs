@@ -4,8 +4,8 @@
 //! |---|---|
 //! | [`quorate_core::copies`] | the record, and the rule that only one side takes writes |
 //! | `quorate_subscription` | publications, slots, and the comparisons |
-//! | `quorate_agent::slots` | the copy's slot on standbys, because the document adopts it |
-//! | `quorate_agent::subscriptions` | an exception for a copy's own subscription |
+//! | `quorate_agent::features::slots` | the copy's slot on standbys, because the document adopts it |
+//! | `quorate_agent::features::subscriptions` | an exception for a copy's own subscription |
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use quorate_agent::database::Database;
 use quorate_agent::node::Node;
-use quorate_agent::records::{Job, RecordWork, keep_running};
+use quorate_agent::node::records::{Job, RecordWork, keep_running};
 use quorate_core::Term;
 use quorate_core::copies::{TableCopy, Task};
 use quorate_sql::Error;

@@ -16,7 +16,7 @@ pub(crate) async fn of_move_in(
     login: &Conninfo,
     name: &str,
 ) -> Result<Checked, Error> {
-    let empty = match quorate_agent::rehearsal::empty_server(database).await {
+    let empty = match quorate_agent::database::rehearsal::empty_server(database).await {
         Ok(empty) => empty,
         // The real restore is one transaction, so its failure does no harm.
         Err(why) => {

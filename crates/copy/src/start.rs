@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 
 use quorate_agent::database::Database;
-use quorate_agent::progress::failed;
+use quorate_agent::shared::progress::failed;
 use quorate_core::copies::TableCopy;
 use quorate_postgres::Dump;
 use quorate_sql::{Conninfo, Error};

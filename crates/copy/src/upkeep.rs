@@ -96,9 +96,12 @@ pub(crate) async fn look(
 ) -> Result<(Status, Option<String>), Error> {
     // A new writer may still be copying the slot.
     let slot = sides.subscription().name;
-    context.node.state_is(|state| !quorate_agent::slots::unjudged(state).contains(slot)).await;
+    context
+        .node
+        .state_is(|state| !quorate_agent::features::slots::unjudged(state).contains(slot))
+        .await;
     let mut look = sides.subscription().look(watch).await?;
-    if quorate_agent::slots::gaps(&context.node.parts.consensus.state())
+    if quorate_agent::features::slots::gaps(&context.node.parts.consensus.state())
         .contains_key(sides.subscription().name)
     {
         look.lag_bytes = None;

@@ -272,7 +272,7 @@ impl Config {
         }
         passable_dir(dir)?;
         let text = toml::to_string_pretty(&file)?;
-        let written = quorate_agent::durable_file::replace(&path, text.as_bytes());
+        let written = quorate_agent::shared::durable_file::replace(&path, text.as_bytes());
         written.with_context(|| format!("cannot write {}", path.display()))?;
         Ok(Self { dir: std::fs::canonicalize(dir)?, file })
     }

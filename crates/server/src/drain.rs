@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_agent::Node;
-use quorate_agent::drain::{LOOK, Patience, finish_reads, name_ended, report, when_finished};
+use quorate_agent::term::drain::{LOOK, Patience, finish_reads, name_ended, report, when_finished};
 use quorate_core::authority::Phase;
 use quorate_core::drain::DrainStage;
 use quorate_core::progress::Stall;
@@ -101,7 +101,7 @@ impl Drain {
                 tracing::warn!("no other node became the writer in time: this node stops anyway");
             }
         }
-        let archived = || quorate_agent::backup::before_stop(node);
+        let archived = || quorate_agent::features::backup::before_stop(node);
         let finished = async {
             self.close_gateway("the stop").await;
             self.enter(DrainStage::Drained);

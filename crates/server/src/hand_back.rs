@@ -6,7 +6,8 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
-use quorate_agent::{Node, durable_file};
+use quorate_agent::Node;
+use quorate_agent::shared::durable_file;
 use quorate_api::cluster::Released;
 use quorate_postgres::{Claim, ServerOptions};
 

@@ -32,7 +32,7 @@ pub struct HostNeeds {
 
 impl HostNeeds {
     pub(crate) async fn of(node: &Node) -> Self {
-        let needs = quorate_agent::fitness::needs(node).await;
+        let needs = quorate_agent::features::fitness::needs(node).await;
         let state = node.parts.consensus.state();
         let mut document = state.document_copy();
         let archive = document.archive.to.filter(|_| state.lead.leads());

@@ -140,7 +140,8 @@ fn serve_stream(
             });
         }
         Kind::Wal => {
-            let serving = quorate_agent::wal_tunnel::serve(Arc::clone(node), peer, incoming.stream);
+            let serving =
+                quorate_agent::wal::tunnel::serve(Arc::clone(node), peer, incoming.stream);
             tokio::spawn(serve_until_lost(Arc::clone(node), peer, serving));
         }
         Kind::Sql => {
@@ -158,7 +159,11 @@ fn serve_stream(
             tokio::spawn(crate::web::link::serve_stream(api, incoming.stream));
         }
         Kind::Warm => {
-            tokio::spawn(quorate_agent::warm::serve(Arc::clone(node), peer, incoming.stream));
+            tokio::spawn(quorate_agent::features::warm::serve(
+                Arc::clone(node),
+                peer,
+                incoming.stream,
+            ));
         }
         Kind::Join => {}
         _ => drop(subsystems.iter().try_fold(incoming, |stream, s| s.serve_stream(stream))),

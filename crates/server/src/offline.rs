@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Result, bail};
 use quorate_agent::node::wall_millis;
-use quorate_agent::promise::PromiseFile;
+use quorate_agent::shared::promise::PromiseFile;
 use quorate_consensus::{Consensus, Dial, Dialling, Options};
 use quorate_core::defaults::Defaults;
 use quorate_core::document::Document;

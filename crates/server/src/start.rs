@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
-use quorate_agent::health::Health;
-use quorate_agent::promise::PromiseFile;
+use quorate_agent::shared::health::Health;
+use quorate_agent::shared::promise::PromiseFile;
 use quorate_agent::{Database, Node, Order, Parts};
 use quorate_consensus::{Consensus, Options};
 use quorate_core::node::Promise;
@@ -119,7 +119,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     };
     let mut listening = listen(&config, served, Arc::clone(&probes), web_tls).await?;
     spawn("members", follow_members(Arc::clone(&node), config.clone()));
-    spawn("coordinator", quorate_agent::coordinator::run(Arc::clone(&node)));
+    spawn("coordinator", quorate_agent::run::coordinator::run(Arc::clone(&node)));
     node.vitals.set_machine(
         std::thread::available_parallelism().map_or(1, |n| n.get() as u32),
         quorate_postgres::host::memory(),
@@ -192,7 +192,7 @@ async fn build_node(config: &Config) -> Result<(Arc<Node>, mpsc::Receiver<Order>
     let cluster = cluster_number(&config.identity_dir(), &identity)?;
     crate::subsystems::host_names::remember_addresses(config);
     let links = Links::new(&identity)?;
-    quorate_agent::disk_mark::start(config.disk_file(), links.disks().clone())
+    quorate_agent::shared::disk_mark::start(config.disk_file(), links.disks().clone())
         .with_context(|| format!("cannot read {}", config.disk_file().display()))?;
     let kind = if config.file.witness { NodeKind::Witness } else { NodeKind::Data };
     let server = match kind {
@@ -229,7 +229,7 @@ async fn build_node(config: &Config) -> Result<(Arc<Node>, mpsc::Receiver<Order>
         links.redirect(me, config.node().link);
     }
     let pulse: Arc<dyn quorate_link::Pulse> = Arc::clone(&health) as _;
-    let every = quorate_agent::limits::HEARTBEAT_EVERY;
+    let every = quorate_agent::shared::limits::HEARTBEAT_EVERY;
     let heartbeats = Heartbeats::start(links.clone(), every, pulse);
     let superuser_password =
         std::fs::read_to_string(config.password_file()).ok().map(|text| text.trim_end().to_owned());

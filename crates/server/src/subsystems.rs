@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_agent::Node;
-use quorate_agent::subscriptions::Subscriptions;
+use quorate_agent::features::subscriptions::Subscriptions;
 use quorate_gateway::TlsSource;
 
 use crate::config::Config;

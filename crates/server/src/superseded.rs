@@ -6,7 +6,7 @@
 use std::io::ErrorKind;
 
 use anyhow::{Context, Result, anyhow, bail};
-use quorate_agent::durable_file;
+use quorate_agent::shared::durable_file;
 use quorate_link::Superseded;
 
 use crate::config::Config;

@@ -26,7 +26,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail, ensure};
-use quorate_agent::durable_file;
+use quorate_agent::shared::durable_file;
 use quorate_postgres::{FormerServer, ServerOptions};
 pub use report::{Kind, Line, Report};
 use serde::{Deserialize, Serialize};

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use quorate_agent::Node;
-use quorate_agent::visible_commits::{VisibleCommits, replicate_wal};
+use quorate_agent::term::visible_commits::{VisibleCommits, replicate_wal};
 use quorate_core::authority::{Authority, Phase};
 use quorate_core::contract::Action;
 use quorate_core::coordinator::Peer;
@@ -134,7 +134,9 @@ impl Cluster {
             drop(current);
             self.changes.send_modify(|n| *n += 1);
         }
-        quorate_agent::drain::report(&self.node, |status| status.holds_clients = holds_clients);
+        quorate_agent::term::drain::report(&self.node, |status| {
+            status.holds_clients = holds_clients
+        });
     }
 
     fn writer_seeks_quiet(&self) -> bool {
@@ -207,7 +209,7 @@ impl Cluster {
                 .map(|it| quorate_gateway::Token { term: it.term, lsn: it.lsn }),
             full: writer.and_then(|writer| self.full(writer)),
             broken_slots: broken_slots(&state),
-            unjudged_slots: Arc::new(quorate_agent::slots::unjudged(&state)),
+            unjudged_slots: Arc::new(quorate_agent::features::slots::unjudged(&state)),
             consumers_wait: self.consumers_wait(authority, &document),
             region_database: document.regions.database.as_deref().map(Into::into),
             wanted: Arc::new(wanted),
@@ -347,7 +349,7 @@ fn silence(peer: &Peer, now: Moment) -> Duration {
 
 /// Slots with a gap that nobody has closed, each with a sentence about the gap.
 fn broken_slots(state: &State) -> Arc<BTreeMap<String, String>> {
-    let gaps = quorate_agent::slots::gaps(state).into_iter();
+    let gaps = quorate_agent::features::slots::gaps(state).into_iter();
     Arc::new(gaps.map(|(name, gap)| (name, format!("{}.", gap.because.sentence))).collect())
 }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_agent::database::Database;
 use quorate_agent::node::Node;
-use quorate_agent::records::Jobs;
+use quorate_agent::node::records::Jobs;
 use quorate_core::Because;
 use quorate_core::finding::Finding;
 use quorate_core::shards::Shards;

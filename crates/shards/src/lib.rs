@@ -12,7 +12,7 @@
 //! | other parts | have |
 //! |---|---|
 //! | `quorate_agent::database` | the settings that Citus needs |
-//! | `quorate_agent::subscriptions` | an exception for the subscriptions of Citus's moves |
+//! | `quorate_agent::features::subscriptions` | an exception for the subscriptions of Citus's moves |
 //! | `quorate_postgres::group_sockets` | the socket of each group |
 //! | `quorate_server::world` | a worker's pool rule |
 

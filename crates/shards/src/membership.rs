@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use quorate_agent::node::Node;
-use quorate_agent::while_writer::{Turn, WriterWork, while_writer};
-use quorate_agent::writer_term::Reigning;
+use quorate_agent::node::while_writer::{Turn, WriterWork, while_writer};
+use quorate_agent::term::reign::Reigning;
 use quorate_core::shards::{COORDINATOR, Stage};
 use quorate_postgres::{PORT, group_sockets};
 use quorate_sql::{Error, Session};

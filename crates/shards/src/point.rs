@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_agent::backup::NewPoint;
+use quorate_agent::features::backup::NewPoint;
 use quorate_agent::node::wall_millis;
 use quorate_core::Lsn;
 use quorate_core::human_readable::clock;

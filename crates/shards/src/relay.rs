@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_agent::database::Part;
-use quorate_agent::records::{Job, RecordWork, keep_running};
-use quorate_agent::visible_commits::VisibleCommits;
+use quorate_agent::node::records::{Job, RecordWork, keep_running};
+use quorate_agent::term::visible_commits::VisibleCommits;
 use quorate_core::Term;
 use quorate_core::state::State;
 use quorate_link::clock;
@@ -74,7 +74,7 @@ async fn accept(
     job: &Job<JoinSet<()>>,
 ) -> Result<Infallible, Error> {
     let socket = group_sockets::listen(&context.database.options, group)
-        .map_err(quorate_agent::progress::failed)?;
+        .map_err(quorate_agent::shared::progress::failed)?;
     let socket = UnixListener::from_std(socket).map_err(refused)?;
     loop {
         let (mut citus, _) = socket.accept().await.map_err(refused)?;

@@ -197,7 +197,7 @@ impl Changes {
         #[cfg(feature = "sabotage")]
         if op == Op::Insert
             && !self.feed.stream.breaks.is_empty()
-            && quorate_agent::sabotage::drops_change()
+            && quorate_agent::shared::sabotage::drops_change()
         {
             return;
         }

@@ -1,7 +1,7 @@
 //! Brings a stream's publication and slot to the stage of its record. Each step can be repeated.
 
 use postgres_protocol::escape::escape_identifier;
-use quorate_agent::slots::{carriers, unjudged};
+use quorate_agent::features::slots::{carriers, unjudged};
 use quorate_core::contract::Action;
 use quorate_core::slots::{GapCause, Kept, Slot, carries_nothing};
 use quorate_core::state::State;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_agent::records::{Job, RecordWork, keep_running};
+use quorate_agent::node::records::{Job, RecordWork, keep_running};
 use quorate_agent::{Database, Node};
 use quorate_api::slots::SlotsReport;
 use quorate_api::streams::{StreamReport, StreamState};

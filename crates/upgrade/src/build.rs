@@ -3,8 +3,8 @@
 //! The slots exist before the copy begins. The copy's promotion then gives the exact position from which
 //! each subscription continues.
 
-use quorate_agent::progress::failed;
-use quorate_agent::spare::Spare;
+use quorate_agent::database::spare::Spare;
+use quorate_agent::shared::progress::failed;
 use quorate_core::copies::Fingerprints;
 use quorate_core::upgrade::PREFIX;
 use quorate_core::{Lsn, Term, TimelineId};

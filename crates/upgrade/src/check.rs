@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use quorate_agent::database::Database;
-use quorate_agent::follow::is_older;
+use quorate_agent::features::follow::is_older;
 use quorate_agent::node::Node;
-use quorate_agent::progress::failed;
+use quorate_agent::shared::progress::failed;
 use quorate_api::upgrade::{BeginUpgradeRequest, HostNeeds};
 use quorate_core::because::list;
 use quorate_core::combinations::{self, Checked, Operation, Use};
@@ -195,7 +195,7 @@ pub async fn on_host(database: &Database, needs: &HostNeeds) -> Vec<String> {
 /// If the rehearsal itself cannot run.
 pub async fn rehearse(database: &Database, major: u32) -> Result<Checked, Error> {
     let work = Box::pin(crate::rehearsal::rehearse(database, major));
-    quorate_agent::rehearsal::rehearse(database, work).await.map_err(|why| {
+    quorate_agent::database::rehearsal::rehearse(database, work).await.map_err(|why| {
         Error::Refused(format!("cannot rehearse the upgrade: {why}. Or add --no-rehearsal"))
     })
 }

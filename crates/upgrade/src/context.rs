@@ -3,9 +3,9 @@
 use std::sync::{Mutex, PoisonError};
 
 use quorate_agent::database::Database;
+use quorate_agent::database::spare::Spare;
 use quorate_agent::node::Node;
-use quorate_agent::progress::{Progress, failed};
-use quorate_agent::spare::Spare;
+use quorate_agent::shared::progress::{Progress, failed};
 use quorate_core::state::Change;
 use quorate_core::upgrade::Upgrade;
 use quorate_core::{Because, Moment, Term};

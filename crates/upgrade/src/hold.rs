@@ -1,7 +1,7 @@
 //! Holds the clients for a switch of versions, as a switchover does.
 
-use quorate_agent::drain::hold_when_quiet;
 use quorate_agent::node::Order;
+use quorate_agent::term::drain::hold_when_quiet;
 use quorate_core::Term;
 use quorate_link::clock;
 use quorate_sql::{Error, Session};

@@ -7,14 +7,14 @@
 //! | `quorate_agent::database` | the exchange of both directories before that term's election |
 //! | `quorate_postgres::spare` | the spare's directories, and `pg_upgrade` |
 //!
-//! The loop is not `quorate_agent::records`, because it must stop the spare and release clients after
+//! The loop is not `quorate_agent::node::records`, because it must stop the spare and release clients after
 //! a cancellation.
 
 use std::sync::Arc;
 
 use quorate_agent::database::Database;
 use quorate_agent::node::Node;
-use quorate_agent::progress::failed;
+use quorate_agent::shared::progress::failed;
 use quorate_core::Term;
 use quorate_core::node::Data;
 use quorate_core::state::State;
@@ -62,7 +62,7 @@ pub async fn run(node: Arc<Node>, upgrade_progress: Arc<UpgradeProgress>) {
         let state = Arc::clone(&changes.borrow_and_update());
         let has_work = state.upgrade.is_some()
             || !quorate_postgres::spare::leftovers(&database.options).is_empty();
-        quorate_agent::rehearsal::clean_up(&database).await;
+        quorate_agent::database::rehearsal::clean_up(&database).await;
         // An old state could take the only current data for a leftover.
         if has_work && let Ok(state) = node.parts.consensus.read().await {
             let done = match followed(&state) {

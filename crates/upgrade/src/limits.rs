@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub(crate) use quorate_agent::limits::CALM_POLL;
+pub(crate) use quorate_agent::shared::limits::CALM_POLL;
 pub(crate) use quorate_subscription::limits::CATALOGS_EVERY;
 
 /// Interval of looks at a major upgrade's servers and streams.

@@ -6,8 +6,8 @@
 //! ```
 
 use quorate_agent::database::Database;
-use quorate_agent::progress::failed;
-use quorate_agent::spare::Spare;
+use quorate_agent::database::spare::Spare;
+use quorate_agent::shared::progress::failed;
 use quorate_core::combinations::Checked;
 use quorate_postgres::{Dump, Mode, spare};
 use quorate_sql::{Error, Server, Session};
@@ -28,14 +28,14 @@ pub(crate) fn restricts_refresh(from: u32, to: u32) -> bool {
 pub(crate) async fn rehearse(database: &Database, major: u32) -> Result<Checked, Error> {
     let writer = Server::local("the writer", database.admin.superuser_login("postgres"));
     let writer = writer.open().await?;
-    let old = quorate_agent::rehearsal::empty_server(database).await?;
+    let old = quorate_agent::database::rehearsal::empty_server(database).await?;
     let obstacles = Box::pin(restore(database, &writer, &old)).await?;
     if !obstacles.is_empty() {
         old.process.stop(Mode::Immediate).await;
         return Ok(Checked { obstacles, notes: Vec::new() });
     }
     let programs = database.programs(major).await.map_err(failed)?;
-    let new = quorate_agent::rehearsal::server(database, programs).await?;
+    let new = quorate_agent::database::rehearsal::server(database, programs).await?;
     let checked = match Box::pin(convert(database, old, &new)).await {
         Ok(()) => compare(&writer, &new).await,
         Err(why) => Ok(Checked { obstacles: vec![why.to_string()], notes: Vec::new() }),

@@ -5,7 +5,7 @@
 //!
 //! Nothing depends on a step before the record names this node, so a crash only repeats the work.
 
-use quorate_agent::progress::failed;
+use quorate_agent::shared::progress::failed;
 use quorate_core::upgrade::{PREFIX, Upgrade};
 use quorate_core::{Term, TimelineId};
 use quorate_sql::Error;

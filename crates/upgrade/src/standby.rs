@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
-use quorate_agent::progress::failed;
+use quorate_agent::shared::progress::failed;
 use quorate_core::NodeId;
 use quorate_link::{Kind, Links, clock};
 use quorate_postgres::Mode;

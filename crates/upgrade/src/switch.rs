@@ -203,7 +203,7 @@ async fn propose(context: &Context<'_>, switch: Switch) -> Result<Infallible, Er
 
 async fn flush_archive(context: &Context<'_>) -> Result<(), Error> {
     if context.node.parts.consensus.state().document().archive.to.is_some() {
-        quorate_agent::backup::flush(context.node).await.map_err(Error::Refused)?;
+        quorate_agent::features::backup::flush(context.node).await.map_err(Error::Refused)?;
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use quorate_core::node::Server;
 use quorate_link::clock;
 
 use super::Database;
-use crate::limits::{ACCESS_EVERY, WARM_WAIT};
+use crate::shared::limits::{ACCESS_EVERY, WARM_WAIT};
 
 impl Database {
     /// Opens Quorate's connections before clients can take all, or lock a catalog that logins read.

@@ -16,7 +16,9 @@ use quorate_link::clock;
 use quorate_postgres::{Activity, Mode, Probe, Status};
 
 use super::{Database, Facts, Part};
-use crate::limits::{LOCKED_STANDBY_WAIT, PROBE_EVERY, PROBE_WAIT, SILENCE_LOOK, SLOW_ANSWER_KEPT};
+use crate::shared::limits::{
+    LOCKED_STANDBY_WAIT, PROBE_EVERY, PROBE_WAIT, SILENCE_LOOK, SLOW_ANSWER_KEPT,
+};
 
 /// How promptly the running server answers.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use quorate_postgres::Status;
 use tokio::task::spawn_blocking;
 
 use crate::database::Database;
-use crate::limits::DATA_LOOK;
+use crate::shared::limits::DATA_LOOK;
 
 /// Runs until the process ends.
 pub(crate) async fn run(database: Arc<Database>) {

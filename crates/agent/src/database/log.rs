@@ -8,7 +8,7 @@ use quorate_core::{Lsn, Term, TimelineId};
 use quorate_postgres::Error;
 
 use super::Database;
-use crate::limits::{KEPT_TAIL_BYTES_MAX, KEPT_TAILS_MAX};
+use crate::shared::limits::{KEPT_TAIL_BYTES_MAX, KEPT_TAILS_MAX};
 
 impl Database {
     /// Whether this server can send the WAL of this history from `from` on. Returns true if that is

@@ -8,7 +8,7 @@ use quorate_core::node::Data;
 use quorate_postgres::{Directory, Error, Mode, Status, replacement};
 
 use super::Database;
-use crate::durable_file;
+use crate::shared::durable_file;
 
 /// Marks data that a rewind or a rebuild left in pieces.
 pub(super) const SPOILT: &str = "spoilt";

@@ -13,7 +13,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::OwnedMutexGuard;
 
 use super::Database;
-use crate::limits::{FREEZE_WAIT, POSITION_POLL, PROMOTE_WAIT};
+use crate::shared::limits::{FREEZE_WAIT, POSITION_POLL, PROMOTE_WAIT};
 
 /// The tail, while nobody else may read or write it.
 pub(crate) struct OpenTail {
@@ -52,7 +52,7 @@ impl Database {
 
     async fn tail_after(&self, own: &Report) -> Result<Option<Tail>, Error> {
         #[cfg(feature = "sabotage")]
-        if crate::sabotage::is("tail") {
+        if crate::shared::sabotage::is("tail") {
             return Ok(None);
         }
         let _turn = self.tail_turn.lock().await;
@@ -119,7 +119,7 @@ impl Database {
     /// Whether this node has other bytes at the sender's seam, or cannot read its own.
     pub(crate) async fn differs_at(&self, own: &Report, theirs: &Seam) -> bool {
         #[cfg(feature = "sabotage")]
-        if crate::sabotage::is("seam") {
+        if crate::shared::sabotage::is("seam") {
             return false;
         }
         self.seam((own.timeline, &own.forks), theirs.end).await.is_none_or(|ours| ours != *theirs)

@@ -13,7 +13,7 @@ use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
 use crate::database::Database;
-use crate::limits::{KNOCK_EVERY, KNOCK_PAUSE_MAX};
+use crate::shared::limits::{KNOCK_EVERY, KNOCK_PAUSE_MAX};
 
 /// The first version whose postmaster misses no request.
 const FIXED_SINCE: u32 = 16;

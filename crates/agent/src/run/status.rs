@@ -12,9 +12,9 @@ use quorate_core::upstream::feeds;
 use quorate_link::clock;
 
 use super::Memory;
-use crate::limits::FEEDBACK_SILENCE;
 use crate::node::Node;
-use crate::writer_term::Reign;
+use crate::shared::limits::FEEDBACK_SILENCE;
+use crate::term::reign::Reign;
 
 /// Reports the status of this node with the next heartbeat, or at once if others need it.
 pub(super) fn publish(node: &Arc<Node>, memory: &Memory, state: &State, decision: &Decision) {
@@ -62,7 +62,7 @@ pub(super) fn publish(node: &Arc<Node>, memory: &Memory, state: &State, decision
         ready_slots: node.anchor.ready_slots(),
         anchor_restart_ms: node.anchor.restart_ms(),
         copying: node.backups.copying(),
-        backups: crate::backup::facts(node, state),
+        backups: crate::features::backup::facts(node, state),
         drain: node.draining.status(),
         document: memory.document,
         coordinating: parts.consensus.is_leader().then(|| node.coordinator_reason()),
@@ -74,7 +74,7 @@ pub(super) fn publish(node: &Arc<Node>, memory: &Memory, state: &State, decision
         node.following.correct(&mut status, source, database.streams());
     }
     #[cfg(feature = "sabotage")]
-    crate::sabotage::distort(&mut status);
+    crate::shared::sabotage::distort(&mut status);
     let follows = feeds(&status, status.term).then_some(status.term);
     node.follows.send_if_modified(|now| std::mem::replace(now, follows) != follows);
     let urgent = parts.health.set_status(status);
@@ -119,7 +119,7 @@ fn writer_status(node: &Node, reign: &Reign) -> WriterStatus {
         writing: database.and_then(|d| d.facts().borrow().probe.as_ref()?.writing),
         archived: node.backups.archived(reign.own.term, snapshot.quorum),
         coverage: node.backups.coverage(),
-        folder: crate::backup::folder_status(node, reign.own.term),
+        folder: crate::features::backup::folder_status(node, reign.own.term),
         region: node.regions.report().map(RegionSummary::of).map(Box::new),
     }
 }

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use quorate_agent::disk_mark;
 use quorate_agent::node::wall_millis;
+use quorate_agent::shared::disk_mark;
 use quorate_core::NodeId;
 use quorate_core::compatibility::FORMAT;
 use quorate_core::document::Document;

@@ -7,8 +7,8 @@ mod server;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow};
-use quorate_agent::follow::archive::first_backup;
-use quorate_agent::follow::call::{Ask, pair, with_token};
+use quorate_agent::features::follow::archive::first_backup;
+use quorate_agent::features::follow::call::{Ask, pair, with_token};
 use quorate_core::document::Document;
 use quorate_core::state::{Change, Folder, LeadChange, Mirrored, Places, Records, Source};
 use quorate_link::{Authority, Token};

@@ -3,7 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_agent::{Database, Node, regions};
+use quorate_agent::features::regions;
+use quorate_agent::{Database, Node};
 use quorate_api::drills::Fault;
 use quorate_gateway::Door;
 use quorate_link::Kind;

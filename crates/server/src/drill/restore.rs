@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use quorate_agent::Node;
-use quorate_agent::backup::{self, RestoreDrill};
+use quorate_agent::features::backup::{self, RestoreDrill};
 use quorate_agent::node::wall_millis;
 use quorate_api::drills::{Canary, CommitCanary, Plan};
 use quorate_api::status::{ClusterStatus, Member, is_heard, serving};

@@ -36,7 +36,7 @@ async fn list(api: Api, ask: NodeQuery) -> Reply<Alerts> {
         }
     }
     let state = api.node.parts.consensus.state();
-    let told = quorate_agent::alerts::told(&api.node, &state);
+    let told = quorate_agent::features::alerts::told(&api.node, &state);
     Ok(AlertList { alerts: told, silences: state.alerts.silences.clone() })
 }
 

@@ -295,7 +295,7 @@ async fn restart(api: Api, ask: RestartRequest) -> Reply<Restart> {
     }
     crate::settings_check::check_restart(&api).await?;
     let restarted = order(&api, wait, Order::Restart);
-    quorate_agent::drain::when_finished(&api.node, "the restart", restarted).await?;
+    quorate_agent::term::drain::when_finished(&api.node, "the restart", restarted).await?;
     Ok(OnNode { node: me })
 }
 

@@ -166,5 +166,5 @@ async fn clear(api: Api, (): ()) -> Reply<ClearDrill> {
 }
 
 async fn canary(api: Api, (): ()) -> Reply<CommitCanary> {
-    quorate_agent::backup::canary(&api.node).await.map_err(refused)
+    quorate_agent::features::backup::canary(&api.node).await.map_err(refused)
 }

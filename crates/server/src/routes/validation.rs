@@ -1,7 +1,7 @@
 //! The route that runs validation queries. Any node takes the request and forwards it to the
 //! writer.
 
-use quorate_agent::validation::run_for_person;
+use quorate_agent::features::validation::run_for_person;
 use quorate_api::validation::{Validate, ValidateRequest, Validations};
 
 use crate::context::{Api, Reply, Routes, on_writer};

@@ -21,7 +21,7 @@ pub(super) struct Backups(pub Arc<Node>);
 
 impl Subsystem for Backups {
     fn start(self: Arc<Self>) {
-        quorate_tasks::spawn("backups", quorate_agent::backup::run(Arc::clone(&self.0)));
+        quorate_tasks::spawn("backups", quorate_agent::features::backup::run(Arc::clone(&self.0)));
     }
 
     fn routes() -> Routes {

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use quorate_agent::Node;
-use quorate_agent::follow::call::Call;
+use quorate_agent::features::follow::call::Call;
 use quorate_api::status::ClusterStatus;
 use quorate_core::finding::Finding;
 use serde::Deserialize;
@@ -38,7 +38,7 @@ impl Follow {
 
 impl Subsystem for Follow {
     fn start(self: Arc<Self>) {
-        quorate_agent::follow::start(&self.0);
+        quorate_agent::features::follow::start(&self.0);
     }
 
     fn routes() -> Routes {
@@ -73,7 +73,12 @@ impl Subsystem for Follow {
     fn serve_call(&self, call: RemoteCall) -> BoxFuture<'_, Option<RemoteCall>> {
         Box::pin(async {
             let Ok(request) = Call::deserialize(&call.message) else { return Some(call) };
-            Box::pin(quorate_agent::follow::serve(Arc::clone(&self.0), request, call.stream)).await;
+            Box::pin(quorate_agent::features::follow::serve(
+                Arc::clone(&self.0),
+                request,
+                call.stream,
+            ))
+            .await;
             None
         })
     }

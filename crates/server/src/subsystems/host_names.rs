@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate_agent::{Node, durable_file};
+use quorate_agent::Node;
+use quorate_agent::shared::durable_file;
 use quorate_api::link::HostNames;
 use quorate_api::status::ClusterStatus;
 use quorate_core::finding::Finding;

@@ -22,7 +22,7 @@ pub(super) struct Regions(pub Arc<Node>);
 
 impl Subsystem for Regions {
     fn start(self: Arc<Self>) {
-        quorate_tasks::spawn("regions", quorate_agent::regions::run(Arc::clone(&self.0)));
+        quorate_tasks::spawn("regions", quorate_agent::features::regions::run(Arc::clone(&self.0)));
     }
 
     fn routes() -> Routes {

@@ -32,7 +32,7 @@ impl Slots {
 
 impl Subsystem for Slots {
     fn start(self: Arc<Self>) {
-        quorate_tasks::spawn("slots", quorate_agent::slots::run(Arc::clone(&self.node)));
+        quorate_tasks::spawn("slots", quorate_agent::features::slots::run(Arc::clone(&self.node)));
     }
 
     fn routes() -> Routes {

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quorate_agent::subscriptions::Subscriptions;
+use quorate_agent::features::subscriptions::Subscriptions;
 use quorate_api::status::ClusterStatus;
 use quorate_core::finding::Finding;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::future::BoxFuture;
 use maud::html;
-use quorate_agent::follow::call::open_http;
+use quorate_agent::features::follow::call::open_http;
 use quorate_agent::{Database, Node};
 use quorate_api::copies::Revision;
 use quorate_api::status::ClusterStatus;

@@ -1,6 +1,6 @@
 //! Looks up the outcome of a transaction whose COMMIT had no answer, and why its process has ended.
 
-use quorate_agent::visible_commits::replicate_wal;
+use quorate_agent::term::visible_commits::replicate_wal;
 use quorate_core::authority::Authority;
 use quorate_gateway::{Crash, Fate, Fork, Token, Transaction};
 

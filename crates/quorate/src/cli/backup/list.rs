@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
-use quorate_agent::backup::archive_report;
+use quorate_agent::features::backup::archive_report;
 use quorate_agent::node::wall_millis;
 use quorate_api::backups::{BackupLine, Backups, BackupsReport};
 use quorate_backup::{History, RestorePoint};

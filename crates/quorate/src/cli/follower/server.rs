@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result};
-use quorate_agent::follow::foreign;
-use quorate_agent::follow::login::Login;
+use quorate_agent::features::follow::foreign;
+use quorate_agent::features::follow::login::Login;
 use quorate_core::Secret;
 use quorate_core::because::list;
 use quorate_core::document::Document;

@@ -5,8 +5,8 @@ use std::fs::{File, TryLockError};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
-use quorate_agent::backup::restore::Restore;
-use quorate_agent::backup::resume::Begin;
+use quorate_agent::features::backup::restore::Restore;
+use quorate_agent::features::backup::resume::Begin;
 use quorate_backup::{Plan, tablespace_mark};
 use quorate_core::backup::BackupRecord;
 use quorate_postgres::{

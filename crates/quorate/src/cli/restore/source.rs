@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use quorate_agent::backup::restore::{Failed, Restore, Stage};
-use quorate_agent::backup::resume::interrupted_backup;
+use quorate_agent::features::backup::restore::{Failed, Restore, Stage};
+use quorate_agent::features::backup::resume::interrupted_backup;
 use quorate_agent::node::wall_millis;
 use quorate_backup::{Plan, PlanError, Request};
 use quorate_core::backup::{BackupId, chain};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use quorate_agent::durable_file;
+use quorate_agent::shared::durable_file;
 use quorate_link::Token;
 use quorate_server::config::ConfigFile;
 use quorate_server::peers::{Founding, Origin};

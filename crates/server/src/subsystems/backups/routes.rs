@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::http::StatusCode;
-use quorate_agent::backup;
+use quorate_agent::features::backup;
 use quorate_agent::node::wall_millis;
 use quorate_api::backups::{
     ArchiveMoved, ArchiveProbeRequest, BackupKeepRequest, BackupNamed, BackupProgress,

@@ -38,7 +38,7 @@ pub(super) async fn gather(me: &Arc<Node>, state: &State) -> Copies {
         timeout(ANSWER_WAIT, async move {
             let copy = match node == me.parts.me {
                 false => ask_node::<FollowerCopy>(&me, node, &()).await.ok()?.ok(),
-                true => quorate_agent::follow::own_copy(&me).await.ok(),
+                true => quorate_agent::features::follow::own_copy(&me).await.ok(),
             };
             Some((node, copy?))
         })

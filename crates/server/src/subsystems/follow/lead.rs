@@ -5,9 +5,9 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use quorate_agent::Node;
-use quorate_agent::follow::call::{self, Ask, call, unexpected};
-use quorate_agent::follow::login::Login;
-use quorate_agent::follow::{archive, foreign, mirror};
+use quorate_agent::features::follow::call::{self, Ask, call, unexpected};
+use quorate_agent::features::follow::login::Login;
+use quorate_agent::features::follow::{archive, foreign, mirror};
 use quorate_api::follow::{Lead, LeadAnswer, LeadOutcome, LeadRequest};
 use quorate_core::Because;
 use quorate_core::fitness::why_unfit;

@@ -1,8 +1,8 @@
 //! Routes for changes of the lead.
 
-use quorate_agent::follow::call::{self, Ask, call, pair, unexpected, with_token};
-use quorate_agent::follow::foreign;
-use quorate_agent::follow::login::Login;
+use quorate_agent::features::follow::call::{self, Ask, call, pair, unexpected, with_token};
+use quorate_agent::features::follow::foreign;
+use quorate_agent::features::follow::login::Login;
 use quorate_api::Empty;
 use quorate_api::follow::{
     Follow, FollowRequest, FollowerCopy, FollowerName, ForgetFollower, Lead, LeadRequest,
@@ -49,7 +49,7 @@ async fn give_back(api: Api, (): ()) -> Reply<ReturnLead> {
 }
 
 async fn copy(api: Api, (): ()) -> Reply<FollowerCopy> {
-    quorate_agent::follow::own_copy(&api.node).await.map_err(refused)
+    quorate_agent::features::follow::own_copy(&api.node).await.map_err(refused)
 }
 
 async fn forget(api: Api, (): ()) -> Reply<ForgetFollower> {

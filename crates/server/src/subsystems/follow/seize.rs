@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_agent::Node;
-use quorate_agent::follow::login::Login;
-use quorate_agent::follow::{archive, foreign};
+use quorate_agent::features::follow::login::Login;
+use quorate_agent::features::follow::{archive, foreign};
 use quorate_api::follow::{Lead, LeadAnswer, LeadOutcome, Loss};
 use quorate_core::backup::Lineage;
 use quorate_core::because::list;
@@ -176,7 +176,8 @@ fn of_slots(state: &State) -> Option<String> {
 
 /// Refuses if another follower has taken the lead. Returns how far the others' WAL goes at least.
 async fn check_further(me: &Arc<Node>, state: &State) -> Result<Vec<(String, Lsn)>, Problem> {
-    let looks = state.lead.further.iter().map(|it| quorate_agent::follow::look_now(me, it));
+    let looks =
+        state.lead.further.iter().map(|it| quorate_agent::features::follow::look_now(me, it));
     let mut ends = Vec::new();
     for (other, theirs) in state.lead.further.iter().zip(join_all(looks).await) {
         let (id, Ok(theirs)) = (&other.id, theirs) else { continue };
@@ -208,7 +209,7 @@ async fn of_subscriptions(me: &Node) -> Option<String> {
 async fn check_absent(me: &Arc<Node>, state: &State) -> Result<(), Problem> {
     if let Some(partner) = state.lead.partner() {
         let id = &partner.id;
-        let theirs = match quorate_agent::follow::look_now(me, partner).await {
+        let theirs = match quorate_agent::features::follow::look_now(me, partner).await {
             Ok(theirs) => theirs,
             Err(CallError::UnknownCaller(why)) => {
                 return Err(refused(format!("cluster {id} runs, but {why}")));

@@ -2,7 +2,7 @@
 
 use axum::http::StatusCode;
 use futures_util::future::BoxFuture;
-use quorate_agent::follow::Services;
+use quorate_agent::features::follow::Services;
 use quorate_api::follow::LeadAnswer;
 use quorate_core::document::Document;
 use quorate_link::LinkStream;

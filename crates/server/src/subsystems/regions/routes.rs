@@ -1,7 +1,7 @@
 //! Routes for regions.
 
 use futures_util::TryFutureExt;
-use quorate_agent::regions;
+use quorate_agent::features::regions;
 use quorate_api::cluster::TOKEN_MINUTES_MAX;
 use quorate_api::regions::{
     CheckRegionRules, CompareRegions, ConflictFilter, CreateRegion, DiscardParkedRow, JoinRegion,

@@ -1,7 +1,7 @@
 //! Routes for regions that exchange whole schemas.
 
 use futures_util::TryFutureExt;
-use quorate_agent::regions::{self, running};
+use quorate_agent::features::regions::{self, running};
 use quorate_api::regions::{
     AddRegionSchemas, CheckRegionSchemas, MoveRegionSchemas, RegionMigrate, RegionMigrationRequest,
     RegionMoveRequest, RegionRuleRequest, RegionRuleSet, RegionSchemasChanged,

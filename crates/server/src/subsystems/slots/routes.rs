@@ -1,8 +1,8 @@
 //! Routes for replication slots. Any node takes the request and forwards it to the node with the
 //! slots.
 
+use quorate_agent::features::slots;
 use quorate_agent::node::wall_millis;
-use quorate_agent::slots;
 use quorate_api::cluster::NodeQuery;
 use quorate_api::slots::{
     AcknowledgeSlot, DropSlot, SlotAcknowledged, SlotDropped, SlotLag, SlotLagHistory,

@@ -12,7 +12,7 @@ use futures_util::{StreamExt, stream};
 use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
 use quorate_agent::Node;
-use quorate_agent::follow::call::open_http;
+use quorate_agent::features::follow::call::open_http;
 use quorate_core::NodeId;
 use quorate_link::{Kind, LinkStream};
 use quorate_streams::Error;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use quorate_agent::Node;
-use quorate_agent::backup::{QuorumTables, TablePage};
+use quorate_agent::features::backup::{QuorumTables, TablePage};
 use quorate_api::backups::Step;
 use quorate_api::tables::AREA;
 use quorate_core::finding::Finding;

@@ -1,0 +1,322 @@
+//! Stores the writer's WAL as far as it satisfies the commit rule.
+//!
+//! Every later writer has that WAL, too, so the archive never holds a branch that the cluster gave
+//! up. The archiver keeps no state on disk: each writer continues where the archive ends.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_backup::{Archiver, Progress};
+use quorate_core::backup::{ARCHIVE_FORMAT, ArchiveRecord, Gap, Lineage};
+use quorate_core::compatibility::FOLDER_FORMAT;
+use quorate_core::lag::Ends;
+use quorate_core::{Lsn, Term, TimelineId};
+use quorate_link::clock;
+use quorate_replication::Quorum;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use super::folder::{Admission, admit, left};
+use super::{Failure, Place, apart, lock};
+use crate::database::Database;
+use crate::node::Node;
+use crate::node::while_writer::{Turn, WriterWork, while_writer};
+use crate::shared::limits::{
+    ARCHIVE_FLUSH_LOOK, ARCHIVE_FLUSH_WAIT, ARCHIVE_LOOK, ARCHIVE_RETRY, ARCHIVE_SEAL_WAIT,
+    SEGMENT_END_WAIT,
+};
+use crate::term::reign::Reigning;
+
+/// The archiver's progress in one term.
+#[derive(Debug)]
+pub(super) struct Archiving {
+    pub(super) term: Term,
+    /// The archive.
+    place: Place,
+    /// The place and keys with which the archiver has begun, and its admission to the folder.
+    pub(super) opened: Option<(Place, Admission)>,
+    /// The problem and its remedy, if another copy of the cluster writes to the folder, too.
+    pub(super) shared: Option<String>,
+    /// Whether the last attempt met another writer's file.
+    pub(super) collides: bool,
+    pub(super) timeline: TimelineId,
+    /// The end of the stored WAL; 0 until the archive was reached.
+    pub(super) stored: Lsn,
+    /// Where the WAL that is to be stored ended over time.
+    pub(super) ends: Ends,
+    pub(super) error: Option<String>,
+    /// The cause of the last failure, without object names.
+    cause: Option<String>,
+    pub(super) gap: Option<Gap>,
+}
+
+/// A writer's WAL and the archive that receives it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Work {
+    term: Term,
+    lineage: Lineage,
+    place: Place,
+    /// Whether the cluster must not write there.
+    is_left: bool,
+}
+
+/// Runs until the process ends.
+pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
+    Box::pin(while_writer(node, WalArchive(database))).await;
+}
+
+/// The archiving of a database's WAL.
+struct WalArchive(Arc<Database>);
+
+impl WriterWork for WalArchive {
+    type Plan = Work;
+
+    fn plan(node: &Node, reign: &Reigning) -> Option<Work> {
+        let (timeline, forks) = (reign.lineage.timeline, reign.lineage.forks.clone());
+        let (lineage, place) = (Lineage { timeline, forks }, Place::of(node).ok()?);
+        Some(Work { term: reign.term, lineage, place, is_left: left(node).is_some() })
+    }
+
+    async fn work(&mut self, turn: Turn<Work>) {
+        let (node, work) = (&turn.node, &turn.plan);
+        node.backups.begin(work);
+        let opened = lock(&node.backups.archiving).as_ref().and_then(|a| a.opened.clone());
+        if let Some((place, _)) = opened.filter(|(place, _)| *place != work.place) {
+            let former = Work { place, ..work.clone() };
+            let _ = timeout(ARCHIVE_SEAL_WAIT, seal(node, &self.0, &former)).await;
+            lock(&node.backups.archiving).iter_mut().for_each(|a| a.opened = None);
+        }
+        // The archive may never answer.
+        tokio::select! {
+            never = archive(node, &self.0, work) => match never {},
+            () = turn.over() => {}
+        }
+    }
+
+    fn rest(&mut self, node: &Node) {
+        *lock(&node.backups.archiving) = None;
+    }
+}
+
+async fn archive(node: &Node, database: &Database, work: &Work) -> Infallible {
+    let mut released = node.parts.aggregator.watch();
+    let mut begun: Option<Archiver> = None;
+    loop {
+        let archiver = match begun.take() {
+            Some(archiver) => Ok(archiver),
+            None => start(node, database, work).await,
+        };
+        let mut archiver = match archiver {
+            Ok(archiver) => archiver,
+            Err(error) => {
+                node.backups.fail(&error);
+                sleep(ARCHIVE_RETRY).await;
+                continue;
+            }
+        };
+        node.backups.stored(&archiver);
+        let Some(end) = news(&mut released, work.term, archiver.stored()).await else {
+            begun = Some(archiver);
+            continue;
+        };
+        archiver.allow_parallel(all_fill_holes(node));
+        let every = node.parts.consensus.state().document().archive.every_ms;
+        let next = clock::now() + Duration::from_millis(every);
+        let pause = match advance(archiver, end).await {
+            Ok((archiver, Ok(progress))) => {
+                node.backups.stored(&archiver);
+                if let Some(gap) = progress.gap {
+                    node.backups.lacks(gap);
+                }
+                if let Some(end) = archiver.overdue() {
+                    // The next piece tries again.
+                    let _ = timeout(SEGMENT_END_WAIT, end_segment(node, database, end)).await;
+                }
+                begun = Some(archiver);
+                // The rest of a large amount does not wait.
+                if progress.stored < end { Duration::ZERO } else { next.since(clock::now()) }
+            }
+            Ok((archiver, Err(error))) => {
+                node.backups.fail(&error);
+                begun = Some(archiver);
+                ARCHIVE_RETRY
+            }
+            Err(error) => {
+                node.backups.fail(&error);
+                ARCHIVE_RETRY
+            }
+        };
+        tokio::select! {
+            () = sleep(pause) => {}
+            () = node.backups.hurry.notified() => {}
+        }
+    }
+}
+
+/// Makes PostgreSQL leave the segment before `end`, so that one object replaces its pieces.
+async fn end_segment(node: &Node, database: &Database, end: Lsn) -> Option<()> {
+    node.serves(&node.parts.consensus.state())?;
+    database.admin.current_flush_lsn().await.ok().filter(|flushed| *flushed < end)?;
+    let ended = database.admin.end_segment().await;
+    ended.inspect_err(|error| tracing::debug!(%error, "cannot end the WAL segment")).ok()
+}
+
+/// Archives all WAL written so far, at once, on the writer's node. Returns the end of that WAL.
+///
+/// # Errors
+/// One sentence about what the archive lacks, and why.
+pub async fn flush(node: &Node) -> Result<Lsn, String> {
+    let (state, me) = (node.parts.consensus.state(), node.parts.me);
+    Place::of(node)?;
+    left(node).map_or(Ok(()), |left| Err(left.sentence()))?;
+    let database = node.parts.database.as_ref().filter(|_| state.authority.writer == Some(me));
+    let database = database.ok_or_else(|| format!("{me} is not the writer: try again"))?;
+    let end = database.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
+    let stored = async {
+        loop {
+            if lock(&node.backups.archiving).as_ref().is_some_and(|a| a.stored >= end) {
+                return;
+            }
+            node.backups.hurry.notify_one();
+            sleep(ARCHIVE_FLUSH_LOOK).await;
+        }
+    };
+    match timeout(ARCHIVE_FLUSH_WAIT, stored).await {
+        Ok(()) => Ok(end),
+        Err(_) => {
+            let archiving = lock(&node.backups.archiving);
+            let error = archiving.as_ref().and_then(|a| a.error.clone());
+            let why = error.unwrap_or_else(|| "archiving is too slow".to_owned());
+            Err(format!("the archive lacks the latest commits: {why}"))
+        }
+    }
+}
+
+/// Whether every data node can continue after parallel uploads. One that was never heard counts as
+/// able: it may be down for days, and an older release would only report a gap and take a backup.
+fn all_fill_holes(node: &Node) -> bool {
+    let is_older =
+        |name| node.parts.health.status_of(name).is_some_and(|s| s.format < FOLDER_FORMAT);
+    !node.parts.consensus.state().data_nodes().any(is_older)
+}
+
+/// Checks that the folder is this cluster's own, and finds out where its WAL ends.
+async fn start(node: &Node, database: &Database, work: &Work) -> Result<Archiver, Failure> {
+    let control = quorate_postgres::read_control_data(&database.options).await;
+    let control = control.map_err(|e| Failure::from(e.to_string()))?;
+    let Work { lineage, place, .. } = work.clone();
+    let record = ArchiveRecord {
+        format: ARCHIVE_FORMAT,
+        cluster: place.cluster.clone(),
+        system_id: control.system_id,
+        segment_bytes: control.segment_bytes,
+    };
+    let wal = database.options.data_dir.join("pg_wal");
+    let (store, admission) = admit(node, &place, record.clone(), lineage.clone()).await?;
+    let archiver = apart(move || Archiver::begin(store, record, wal, lineage)).await?;
+    let (to, folder) = (&place.to, &place.cluster);
+    tracing::info!(to, folder, from = %archiver.stored(), "archiving WAL");
+    if let Some(archiving) = lock(&node.backups.archiving).as_mut() {
+        archiving.opened = Some((place, admission));
+    }
+    Ok(archiver)
+}
+
+/// Completes the started segment with the former keys. PostgreSQL reads a segment from its begin, so
+/// a restore would otherwise need both keys, for moments before the change and after it.
+async fn seal(node: &Node, database: &Database, former: &Work) -> Option<()> {
+    let archiver = start(node, database, former).await.ok()?;
+    // A restore to a time just before the change needs a later commit to know that it is complete.
+    database.admin.write_canary().await.ok()?;
+    database.admin.end_segment().await.ok()?;
+    let end = archiver.boundary(database.admin.current_flush_lsn().await.ok()?);
+    let is_released = |q: &Quorum| q.term == former.term && q.flush >= Some(end);
+    node.parts.aggregator.watch().wait_for(is_released).await.ok()?;
+    advance(archiver, end).await.ok().map(drop)
+}
+
+/// Waits until WAL beyond the stored end satisfies the commit rule, and returns its end. `None`
+/// after a while without any.
+async fn news(released: &mut watch::Receiver<Quorum>, term: Term, stored: Lsn) -> Option<Lsn> {
+    let is_more = |q: &Quorum| q.term == term && q.flush.is_some_and(|end| end > stored);
+    timeout(ARCHIVE_LOOK, released.wait_for(is_more)).await.ok()?.ok()?.flush
+}
+
+/// Stores WAL up to `end`. An error of the archive leaves the archiver's position unchanged.
+async fn advance(
+    mut archiver: Archiver,
+    end: Lsn,
+) -> Result<(Archiver, Result<Progress, Failure>), Failure> {
+    apart(move || {
+        let advanced = archiver.advance(end).map_err(Failure::from);
+        Ok((archiver, advanced))
+    })
+    .await
+}
+
+impl super::Backups {
+    fn begin(&self, work: &Work) {
+        let mut archiving = lock(&self.archiving);
+        let is_same =
+            |now: &Archiving| now.term == work.term && now.place.is_same_folder(&work.place);
+        if !archiving.as_ref().is_some_and(is_same) {
+            *archiving = Some(Archiving {
+                term: work.term,
+                place: work.place.clone(),
+                opened: None,
+                shared: None,
+                collides: false,
+                timeline: work.lineage.timeline,
+                stored: Lsn(0),
+                ends: Ends::default(),
+                error: None,
+                cause: None,
+                gap: None,
+            });
+        }
+    }
+
+    /// Records the archiver's progress.
+    fn stored(&self, archiver: &Archiver) {
+        let mut archiving = lock(&self.archiving);
+        let Some(archiving) = archiving.as_mut() else { return };
+        let before = std::mem::replace(&mut archiving.stored, archiver.stored());
+        if archiving.stored > before && archiving.error.take().is_some() {
+            (archiving.cause, archiving.collides) = (None, false);
+            tracing::info!(up_to = %archiving.stored, "this node archives WAL again");
+        }
+    }
+
+    /// Records a failure, and logs it if it is new.
+    fn fail(&self, failure: &Failure) {
+        let mut archiving = lock(&self.archiving);
+        let Some(archiving) = archiving.as_mut() else { return };
+        if archiving.cause.as_deref() != Some(&failure.cause) {
+            let error = &failure.text;
+            tracing::warn!(error, "cannot archive WAL: this node keeps the WAL and tries again");
+            archiving.cause = Some(failure.cause.clone());
+        }
+        archiving.error = Some(failure.text.clone());
+        archiving.collides = failure.is_conflict;
+    }
+
+    /// Records why the archiver does not begin yet.
+    pub(super) fn waits(&self, why: String) {
+        let mut archiving = lock(&self.archiving);
+        if let Some(archiving) = archiving.as_mut().filter(|a| a.error.as_ref() != Some(&why)) {
+            tracing::info!("{why}");
+            archiving.error = Some(why);
+        }
+    }
+
+    fn lacks(&self, gap: Gap) {
+        tracing::warn!(
+            from = %gap.from, to = %gap.to,
+            "PostgreSQL removed WAL before this node archived it"
+        );
+        if let Some(archiving) = lock(&self.archiving).as_mut() {
+            archiving.gap = Some(gap);
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! Keeps the cluster document in the archive, for a cluster that is made from the archive alone.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_core::limits::DOCUMENTS_MAX;
+use tokio::time::sleep;
+
+use super::{Place, apart, lock, replaced, writable};
+use crate::node::Node;
+use crate::shared::limits::{ARCHIVE_LOOK, ARCHIVE_RETRY};
+
+/// Runs until the process ends. The writer's node alone stores, once it archives WAL there.
+pub(super) async fn run(node: Arc<Node>) {
+    let mut stored: Option<(Place, u64)> = None;
+    let mut logged = String::new();
+    loop {
+        node.state_is(|state| state.document().archive.to.is_some()).await;
+        quorate_tasks::tick(ARCHIVE_LOOK).await;
+        let state = node.parts.consensus.state();
+        let (Some(_), Some(version)) = (node.serves(&state), state.documents.back()) else {
+            continue;
+        };
+        let Ok(place) = writable(&node, Duration::ZERO).await else { continue };
+        let wanted = Some((place.clone(), version.version));
+        if stored == wanted {
+            continue;
+        }
+        let (to, version) = (place.to.clone(), version.clone());
+        let store =
+            move || quorate_backup::store_document(&*place.open()?, &version, DOCUMENTS_MAX);
+        let result = tokio::select! {
+            result = apart(store) => result,
+            () = replaced(&node, Some(&to)) => continue,
+        };
+        let Err(failure) = result else {
+            (stored, logged) = (wanted, String::new());
+            continue;
+        };
+        // The archiver reports an archive that is away.
+        let archives = lock(&node.backups.archiving).as_ref().is_some_and(|a| a.error.is_none());
+        if archives && std::mem::replace(&mut logged, failure.cause.clone()) != failure.cause {
+            tracing::warn!(
+                error = failure.text,
+                "cannot archive the cluster document, trying again"
+            );
+        }
+        sleep(ARCHIVE_RETRY).await;
+    }
+}

@@ -1,0 +1,130 @@
+//! Removes expired backups and WAL. [`retain`] selects them.
+
+use std::sync::Arc;
+
+use quorate_api::backups::{Expired, Removed};
+use quorate_core::Because;
+use quorate_core::backup::{Removal, retain};
+use quorate_core::coordinator::Peer;
+use quorate_core::drill::Drill;
+use quorate_core::state::{Change, WallMillis};
+use quorate_link::clock;
+use tokio::time::{sleep, timeout};
+
+use super::{apart, copier, replaced, writable};
+use crate::features::slots::record;
+use crate::node::{Node, wall_millis};
+use crate::shared::limits::{
+    ARCHIVE_ANSWER_WAIT, ARCHIVE_FLUSH_WAIT, BACKUP_LOOK, COPIER_SILENT, EXPIRE_EVERY,
+};
+
+/// Runs until the process ends. The writer's node alone removes: once a day, after each backup, and when the
+/// cluster document has other settings for backups.
+pub(super) async fn run(node: Arc<Node>) {
+    let mut last = clock::now();
+    let (mut seen, mut used) = (None, None);
+    let mut logged = String::new();
+    loop {
+        sleep(BACKUP_LOOK).await;
+        let state = node.parts.consensus.state();
+        let newest = state.events.iter().rev().find(|event| event.kind == "backup").map(|e| e.seq);
+        let document = state.document();
+        let is_new = newest > seen || used.as_ref() != Some(&document.backup);
+        let is_due = is_new || clock::now().since(last) >= EXPIRE_EVERY;
+        // A new archive has no record until the archiver has begun.
+        let writes = node.serves(&state).is_some() && node.backups.coverage().is_some();
+        if !is_due || !writes || in_use(&node).is_some() {
+            continue;
+        }
+        (last, seen, used) = (clock::now(), newest, Some(document.backup.clone()));
+        let expired = tokio::select! {
+            expired = expire(&node, false) => expired,
+            () = replaced(&node, document.archive.to.as_deref()) => continue,
+        };
+        match expired.map_or_else(Some, |expired| expired.held.map(|held| held.sentence)) {
+            None => logged.clear(),
+            Some(why) if why == logged => {}
+            Some(why) => {
+                tracing::warn!("{why}");
+                logged = why;
+            }
+        }
+    }
+}
+
+/// The running backup or drill, which may still read expired files.
+fn in_use(node: &Node) -> Option<String> {
+    let drill = node.parts.consensus.state().drill.clone();
+    let drill = drill.filter(|d| d.drill == Drill::Restore && d.until > wall_millis());
+    let restores = drill.map(|drill| format!("{} is running the restore drill", drill.conductor));
+    restores.or_else(|| copier(node).map(|(name, _)| format!("{name} is taking a backup")))
+}
+
+/// The time by the clock that is furthest behind: backups must not look old because one clock is fast.
+fn earliest(node: &Node) -> WallMillis {
+    let now = clock::now();
+    let clock_of = |peer: Peer| {
+        let silent = now.since(peer.heard?);
+        let wall = peer.status?.vitals.wall?;
+        (silent < COPIER_SILENT).then(|| wall + silent.as_millis() as u64)
+    };
+    let peers = node.parts.health.peers().into_values().filter_map(clock_of);
+    peers.chain([wall_millis()]).min().unwrap_or_default()
+}
+
+/// Removes expired backups and WAL, on the writer's node. A dry run only lists them.
+///
+/// # Errors
+/// Why the archive cannot be used, and what to do.
+pub async fn expire_for_operator(node: &Node, dry_run: bool) -> Result<Expired, String> {
+    if let Some(why) = in_use(node).filter(|_| !dry_run) {
+        return Err(format!("{why}: try again afterwards"));
+    }
+    let expired = timeout(ARCHIVE_ANSWER_WAIT, expire(node, dry_run)).await;
+    expired.unwrap_or_else(|_| {
+        Err("the archive is slow: any removal continues in the background; try again later"
+            .to_owned())
+    })
+}
+
+async fn expire(node: &Node, dry_run: bool) -> Result<Expired, String> {
+    let place = writable(node, ARCHIVE_FLUSH_WAIT).await?;
+    let state = node.parts.consensus.state();
+    let (spec, now) = (state.document().backup.clone(), earliest(node));
+    let expired = apart(move || {
+        let store = place.open()?;
+        let listing = quorate_backup::own_listing(&*store, &state.authority)?;
+        let mut expired = Expired::default();
+        // Without any backup there is nothing to hold, and nothing to remove.
+        let Some(newest) = listing.backups.iter().map(|backup| backup.ended).max() else {
+            return Ok(expired);
+        };
+        // A clock that is behind the newest backup is slow.
+        let now = now.max(newest.min(wall_millis()));
+        let removals = retain(&listing, &spec, now).unwrap_or_else(|because| {
+            expired.held = Some(because);
+            Vec::new()
+        });
+        for Removal { objects, because } in removals {
+            for object in objects.iter().filter(|_| !dry_run) {
+                store.remove(&object.name(listing.record.segment_bytes))?;
+            }
+            expired.removed.push(Removed { objects: objects.len(), because });
+        }
+        if !dry_run && expired.held.is_none() {
+            quorate_backup::expire_points(&*store, &listing)?;
+        }
+        Ok(expired)
+    })
+    .await?;
+    if !dry_run && !expired.removed.is_empty() {
+        let objects: usize = expired.removed.iter().map(|removed| removed.objects).sum();
+        for removed in &expired.removed {
+            tracing::info!("removed from the archive: {}", removed.because.sentence);
+        }
+        let text = format!("removed {objects} files from the archive: no restore needs them");
+        let because = Because::new("retention", text);
+        record(node, Change::Note { kind: "expired".to_owned(), because }).await;
+    }
+    Ok(expired)
+}

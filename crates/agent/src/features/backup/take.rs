@@ -1,0 +1,479 @@
+//! Takes a backup of the local server: on request, by schedule, in a new folder, with new keys,
+//! after the cluster has taken the lead, or after the archive lost WAL that older backups need.
+//!
+//! A backup counts only with its record. The record is written last, when the archive has all WAL
+//! that the backup needs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_backup::limits::OUTAGE_MAX;
+use quorate_backup::{CopyOptions, FullFolders, Patience, Retry, Store, periodic_listing};
+use quorate_core::authority::Inheritance;
+use quorate_core::backup::{
+    BackupId, BackupRecord, BackupSpec, Coverage, Gap, INCREMENTAL_SINCE, Kind, Listing,
+    Restorable, choose_parent, has_other_keys, restorable, restorable_backups,
+};
+use quorate_core::human_readable::{bytes, seconds};
+use quorate_core::state::{Change, State};
+use quorate_core::{Because, Lsn, Moment, NodeId, Term, observed};
+use quorate_link::clock;
+use quorate_postgres::{ROLE, checkpoint_end};
+use quorate_replication::{RelayOptions, RelaySocket};
+use tokio::time::{sleep, timeout};
+
+use super::{
+    Failure, Progress, Step, apart, check_own, chosen, copier, damage, lock, own_listing, replaced,
+    store, writable,
+};
+use crate::database::Database;
+use crate::features::slots::record;
+use crate::node::{Node, wall_millis};
+use crate::shared::limits::{
+    BACKUP_CHECKPOINT_WAIT, BACKUP_FOLDER_WAIT, BACKUP_LOOK, BACKUP_RETRY, BACKUP_WAL_LOOK,
+    BACKUP_WAL_WAIT,
+};
+use crate::wal::feed::Copy;
+
+const NEW_KEYS: &str = "archive.encrypt_to has changed since the newest full backup";
+const NEW_LEAD: &str = "this cluster has taken the lead, and no backup leads to its present WAL";
+
+/// A backup that can be restored.
+struct Taken {
+    record: BackupRecord,
+    /// Why the backup is full, on a server that can take incremental ones.
+    why_full: Option<String>,
+}
+
+/// Begins a backup of this node's database. An incremental one becomes a full one where it must.
+///
+/// # Errors
+/// One sentence about why the backup cannot begin now.
+pub fn begin(node: &Arc<Node>, wanted: Kind) -> Result<Progress, String> {
+    let me = node.parts.me;
+    let database = node.parts.database.clone();
+    let database =
+        database.ok_or_else(|| format!("{me} is a witness: it has no data directory"))?;
+    super::Place::of(node)?;
+    check_own(node)?;
+    if let Some((other, copying)) = copier(node) {
+        return Err(format!("{other} is taking backup {}: wait until it ends", copying.backup));
+    }
+    let backup = BackupId::at(wall_millis() / 1000);
+    let begun = Progress {
+        backup,
+        node: me,
+        step: Step::Checkpoint,
+        done: 0,
+        total: 0,
+        failure: None,
+        omitted: None,
+        waiting: None,
+    };
+    {
+        let mut taken = lock(&node.backups.taken);
+        // The reports that nodes exchange are a moment old.
+        if let Some(taken) = taken.as_ref().filter(|taken| !taken.step.is_last()) {
+            return Err(format!("{me} is taking backup {}: wait until it ends", taken.backup));
+        }
+        *taken = Some(begun.clone());
+    }
+    node.wake.notify_one();
+    quorate_tasks::spawn("backup", run_one(Arc::clone(node), database, backup, wanted));
+    Ok(begun)
+}
+
+/// Takes the backup and reports the result.
+async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId, wanted: Kind) {
+    let began = clock::now();
+    let to = node.parts.consensus.state().document().archive.to.clone();
+    let taken = tokio::select! {
+        taken = take(&node, &database, backup, wanted) => taken,
+        () = replaced(&node, to.as_deref()) => {
+            Err("the cluster uses another archive now".to_owned())
+        }
+    };
+    let took = seconds(clock::now().since(began));
+    let me = node.parts.me;
+    let text = match &taken {
+        Ok(Taken { record, why_full }) => {
+            let kind = match (record.parent, why_full) {
+                (Some(parent), _) => format!("; the backup builds on backup {parent}"),
+                (None, Some(why)) => format!(". The backup is a full one: {why}"),
+                (None, None) => String::new(),
+            };
+            let omitted = node.backups.progress().and_then(|progress| progress.omitted);
+            let kind = kind + &omitted.map(|it| format!(". It lacks {it}")).unwrap_or_default();
+            let (size, stored) = (bytes(record.bytes), bytes(record.stored));
+            format!("{me} took backup {backup} in {took}: {size}, {stored} in the archive{kind}")
+        }
+        Err(why) => format!("{me} could not take backup {backup}: {why}"),
+    };
+    match &taken {
+        Ok(_) => tracing::info!("{text}"),
+        Err(_) => tracing::warn!("{text}"),
+    }
+    let because = Because::new("backup", text);
+    record(&node, Change::Note { kind: "backup".to_owned(), because }).await;
+    if taken.is_ok() {
+        super::coverage::has_backup(&node).await;
+    }
+    node.backups.change(|progress| progress.waiting = None);
+    node.backups.change(|progress| match taken {
+        Ok(_) => progress.step = Step::Done,
+        Err(why) => (progress.step, progress.failure) = (Step::Failed, Some(why)),
+    });
+    node.wake.notify_one();
+}
+
+impl super::Backups {
+    pub(super) fn change(&self, change: impl FnOnce(&mut Progress)) {
+        if let Some(progress) = lock(&self.taken).as_mut() {
+            change(progress);
+        }
+    }
+}
+
+/// Shows an outage of the bucket in the log and in the backup's progress.
+fn patience(node: Arc<Node>, id: BackupId) -> Patience {
+    Patience::new(OUTAGE_MAX, move |why| {
+        match why {
+            Some(why) => tracing::warn!(why, "the backup waits for the archive"),
+            None => tracing::info!("the archive answers again: the backup continues"),
+        }
+        if let Some(progress) = lock(&node.backups.taken).as_mut().filter(|it| it.backup == id) {
+            progress.waiting = why.map(str::to_owned);
+        }
+    })
+}
+
+async fn take(
+    node: &Arc<Node>,
+    database: &Database,
+    id: BackupId,
+    wanted: Kind,
+) -> Result<Taken, String> {
+    let place = writable(node, BACKUP_FOLDER_WAIT).await?;
+    let state = node.parts.consensus.state();
+    let spec = state.document().scheduled_backup();
+    let keys = place.keys().to_vec();
+    let store = patience(Arc::clone(node), id).with(&apart(move || place.open()).await?);
+    let (parent, why_full) = match wanted {
+        Kind::Incremental => {
+            parent(node, &store, &spec, database.options.install.major(), id).await
+        }
+        Kind::Full => (None, None),
+    };
+    checkpoint(node, database, &state).await?;
+    node.backups.change(|progress| progress.step = Step::Copy);
+    let on_progress = |done, total| {
+        node.backups.change(|progress| (progress.done, progress.total) = (done, total));
+    };
+    let options = CopyOptions { max_rate_mb: spec.max_rate_mb, parent };
+    let socket = database.options.socket();
+    let copied = quorate_backup::copy(
+        &socket,
+        ROLE,
+        Arc::clone(&store),
+        id,
+        node.parts.me,
+        options,
+        on_progress,
+    )
+    .await;
+    match &copied {
+        Err(quorate_backup::Error::BadPages { pages, .. }) => {
+            damage::update(node, Some(pages.clone())).await;
+        }
+        // A full backup has checked every page.
+        Ok(_) if parent.is_none() => damage::update(node, Some(Vec::new())).await,
+        Ok(_) | Err(_) => {}
+    }
+    let copied = copied.map_err(Failure::from)?.encrypted_to(keys);
+    let (files, omitted) = Box::pin(super::tables::save(node, &store, id)).await?;
+    node.backups.change(|progress| progress.omitted = omitted);
+    let copied = Arc::new(copied.with_files(files));
+    let why_full = why_full.or(copied.why_full().map(str::to_owned));
+    node.backups.change(|progress| progress.step = Step::Wal);
+    let wait = BACKUP_WAL_WAIT + Duration::from_millis(state.document().archive.every_ms);
+    let (mut reached, mut deadline) = (Lsn(0), clock::now() + wait);
+    let mut ended = None;
+    loop {
+        check_own(node)?;
+        let to = copied.to();
+        let (why, pause) = match archived_up_to(node) {
+            Ok(end) if end >= to => {
+                // A failed attempt may have written the record, so each retry must write the same
+                // one.
+                let (copied, ended) = (Arc::clone(&copied), *ended.get_or_insert_with(wall_millis));
+                let cluster = node.parts.consensus.state();
+                let finish = move || match copied.finish_in(&cluster.authority, ended) {
+                    // A short outage of the archive must not cost the whole backup.
+                    Err(error) if error.retry() == Retry::Backoff => Ok(Err(error)),
+                    finished => finished.map(Ok),
+                };
+                match apart(finish).await? {
+                    Ok(record) => return Ok(Taken { record, why_full }),
+                    Err(error) => (Failure::from(error).text, BACKUP_LOOK),
+                }
+            }
+            Ok(end) => {
+                if end > reached {
+                    (reached, deadline) = (end, clock::now() + wait);
+                }
+                (format!("the archived WAL ends at {end}"), BACKUP_WAL_LOOK)
+            }
+            Err(why) => (why, BACKUP_WAL_LOOK),
+        };
+        if clock::now() > deadline {
+            return Err(format!(
+                "WAL up to {to} did not reach the archive in {}. Cause: {why}",
+                seconds(wait)
+            ));
+        }
+        sleep(pause).await;
+    }
+}
+
+/// The backup to build on, or why there is none although the server could use one.
+async fn parent(
+    node: &Node,
+    store: &Arc<dyn Store>,
+    spec: &BackupSpec,
+    major: u32,
+    id: BackupId,
+) -> (Option<BackupId>, Option<String>) {
+    if major < INCREMENTAL_SINCE {
+        return (None, None);
+    }
+    let (store, state) = (Arc::clone(store), node.parts.consensus.state());
+    let cluster = Arc::clone(&state);
+    // The first backup may begin before the writer has stored anything.
+    let list = move || match store.names("backup")?.is_empty() {
+        true => Ok(None),
+        false => quorate_backup::own_listing(&*store, &cluster.authority).map(Some),
+    };
+    let listing = match apart(list).await {
+        Ok(Some(listing)) => listing,
+        Ok(None) => return (None, Some("the archive has no backup to build on".to_owned())),
+        Err(failure) => return (None, Some(failure.text)),
+    };
+    match choose_parent(&listing, spec, major, id.unix_seconds() * 1000) {
+        Ok(parent) if has_other_keys(&listing, parent, &state) => (None, Some(NEW_KEYS.to_owned())),
+        Ok(parent) => (Some(parent.id), None),
+        Err(why) => (None, Some(why)),
+    }
+}
+
+/// The end of the archived WAL, as the writer reports it.
+fn archived_up_to(node: &Node) -> Result<Lsn, String> {
+    let writer = node.parts.consensus.state().authority.writer;
+    let status = writer.and_then(|writer| node.parts.health.peers().remove(&writer)?.status);
+    let archived = status.and_then(|status| status.writer?.archived);
+    let archived = archived.ok_or("no writer is archiving WAL")?;
+    match archived.error {
+        Some(error) => Err(error),
+        None => Ok(archived.end),
+    }
+}
+
+/// Lets the writer make a checkpoint and waits until this node has replayed it: a backup begins at the last
+/// one.
+async fn checkpoint(node: &Node, database: &Database, state: &State) -> Result<(), String> {
+    let writer = state.authority.writer.ok_or("there is no writer now: try again")?;
+    if writer == node.parts.me {
+        return database.admin.checkpoint().await.map_err(|e| e.to_string());
+    }
+    let written = timeout(BACKUP_CHECKPOINT_WAIT, checkpoint_of(node, database, (writer, state)));
+    let Ok(end) = written.await else {
+        tracing::info!("the writer's checkpoint takes long: the backup begins at an earlier one");
+        return Ok(());
+    };
+    let end = end?;
+    let replayed = async {
+        while database.status().is_none_or(|server| server.replayed < end) {
+            sleep(BACKUP_WAL_LOOK).await;
+        }
+    };
+    if timeout(BACKUP_CHECKPOINT_WAIT, replayed).await.is_err() {
+        tracing::info!(%end, "this standby has not replayed the writer's checkpoint yet: the backup \
+                              begins at an earlier checkpoint");
+    }
+    Ok(())
+}
+
+/// Returns the end of the writer's WAL after its checkpoint.
+async fn checkpoint_of(
+    node: &Node,
+    database: &Database,
+    (writer, state): (NodeId, &State),
+) -> Result<Lsn, String> {
+    let options = &database.options;
+    // A separate relay: clones and rewinds of this node use the other ones.
+    let dir = options.relay_dir.with_file_name("relay-base");
+    let owner = options.run_as.as_ref().map(|user| (user.uid, user.gid));
+    let relay = RelaySocket::bind(&RelayOptions { dir: dir.clone(), owner });
+    let relay = relay.map_err(|e| e.to_string())?;
+    let links = node.parts.links.clone();
+    relay.set_target(Some(Arc::new(Copy { writer, term: state.authority.term, links })));
+    checkpoint_end(&dir).await.map_err(|e| format!("{writer} could not run a checkpoint: {e}"))
+}
+
+/// The scheduler's state between checks.
+#[derive(Default)]
+struct Memory {
+    /// The archive that the other fields describe.
+    to: Option<String>,
+    folder: String,
+    keys: Vec<String>,
+    /// The WAL with which the cluster last took the lead.
+    inherited: Option<Inheritance>,
+    /// The last gap that a backup follows.
+    covered: Option<Gap>,
+    /// The term in which the archive was searched for a gap that an earlier writer left.
+    searched: Option<Term>,
+    /// When the last attempt began.
+    tried: Option<Moment>,
+    /// From the previous check, while checks follow each other.
+    full: FullFolders,
+}
+
+/// Begins backups that are due, while this node is the one that copies. Runs until the process ends.
+pub(super) async fn run(node: Arc<Node>) {
+    let mut memory = Memory::default();
+    loop {
+        damage::update(&node, None).await;
+        sleep(BACKUP_LOOK).await;
+        let state = node.parts.consensus.state();
+        let to = state.document().archive.to.clone();
+        let folder = state.archive_folder().to_owned();
+        let keys = state.document().archive.encrypt_to.clone();
+        let inherited = state.authority.inherited;
+        let is_same_archive = memory.to == to && memory.folder == folder && memory.keys == keys;
+        if !is_same_archive || memory.inherited != inherited {
+            memory = Memory { to: to.clone(), folder, keys, inherited, ..Memory::default() };
+        }
+        let is_ours = || chosen(&node, &[]).is_ok_and(|(name, _)| name == node.parts.me);
+        let rests = memory.tried.is_some_and(|at| clock::now().since(at) < BACKUP_RETRY);
+        if to.is_none() || rests || copier(&node).is_some() || !is_ours() {
+            continue;
+        }
+        if writable(&node, Duration::ZERO).await.is_err() {
+            continue;
+        }
+        let due = tokio::select! {
+            due = memory.is_due(&node, &state) => due,
+            () = replaced(&node, to.as_deref()) => continue,
+        };
+        match due {
+            Ok(None) => {}
+            Ok(Some(why)) => {
+                tracing::info!("a backup begins: {why}");
+                memory.tried = Some(clock::now());
+                if let Err(why) = begin(&node, Kind::Incremental) {
+                    tracing::info!(why, "cannot start the backup");
+                }
+            }
+            // The writer's archiver reports the same.
+            Err(error) => tracing::debug!(error, "cannot find out whether a backup is due"),
+        }
+    }
+}
+
+impl Memory {
+    /// Why a backup is due. Reads the archive only if the local state suggests that one is.
+    async fn is_due(&mut self, node: &Node, state: &State) -> Result<Option<String>, String> {
+        let spec = state.document().scheduled_backup();
+        let coverage = node.with_view(|view| observed::writer_word(view)?.coverage);
+        let mut full = std::mem::take(&mut self.full);
+        if coverage.is_some_and(|coverage| is_late(&spec, coverage.newest)) {
+            // The writer's summary may not have the last backup yet.
+            check_own(node)?;
+            let (store, cluster) = (store(node).await?, node.parts.consensus.state());
+            let list =
+                move || Ok((periodic_listing(&*store, &cluster.authority, &mut full)?, full));
+            let (listing, full) = apart(list).await?;
+            let newest = restorable_backups(&listing).into_iter().rfind(has_begun);
+            if is_late(&spec, newest) {
+                let at = spec.at.unwrap_or_default();
+                return Ok(Some(match newest {
+                    Some(newest) => {
+                        format!("the {at} backup is due, and the newest backup is {newest}")
+                    }
+                    None => "the archive has no backup yet".to_owned(),
+                }));
+            }
+            self.full = full;
+        }
+        let writer = state.authority.writer;
+        let status = writer.and_then(|writer| node.parts.health.peers().remove(&writer)?.status);
+        let gap = status.and_then(|status| status.writer?.archived?.gap);
+        let gap = gap.filter(|gap| self.covered != Some(*gap));
+        let term = Some(state.authority.term);
+        if gap.is_none() && self.searched == term {
+            return Ok(None);
+        }
+        let listing = own_listing(node, &store(node).await?).await?;
+        if state.archive.moved.is_some() && restorable_backups(&listing).is_empty() {
+            return Ok(Some("the archive's new folder has no backup yet".to_owned()));
+        }
+        if state.authority.inherited.is_some() {
+            // Until this reign's WAL arrives, the folder shows the history of an earlier lead.
+            let present = state.authority.reign().map(|reign| reign.timeline);
+            if present.is_none_or(|timeline| listing.wal.newest(timeline).is_none()) {
+                return Ok(None);
+            }
+            if Coverage::of(&listing, wall_millis()).since.is_none() {
+                return Ok(Some(NEW_LEAD.to_owned()));
+            }
+        }
+        let usable = restorable_backups(&listing);
+        let newest = listing.backups.iter().rfind(|b| usable.contains(&b.id) && has_begun(&b.id));
+        if newest.is_some_and(|newest| has_other_keys(&listing, newest, state)) {
+            return Ok(Some(NEW_KEYS.to_owned()));
+        }
+        let is_covered = |gap: &Gap| listing.backups.iter().any(|backup| backup.from >= gap.to);
+        let open = gap.filter(|gap| !is_covered(gap)).or_else(|| unrestorable(&listing));
+        match open {
+            Some(Gap { from, to }) => {
+                Ok(Some(format!("you cannot restore any WAL position from {from} to {to}")))
+            }
+            None => {
+                self.covered = gap.or(self.covered);
+                self.searched = term;
+                Ok(None)
+            }
+        }
+    }
+}
+
+fn is_late(spec: &BackupSpec, newest: Option<BackupId>) -> bool {
+    spec.is_due(wall_millis(), newest.filter(has_begun))
+}
+
+/// Whether a backup's name is at most an hour ahead of this node's clock. A backup named by a wrong
+/// clock must not count: it would suppress all backups until its date.
+fn has_begun(id: &BackupId) -> bool {
+    id.unix_seconds() <= wall_millis() / 1000 + 3600
+}
+
+/// The newest WAL, if it follows a gap and no backup does.
+fn unrestorable(listing: &Listing) -> Option<Gap> {
+    let Restorable { spans, gaps } = restorable(listing);
+    let last = spans.last()?.until;
+    gaps.last().copied().filter(|gap| gap.from == last)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_of_the_future_does_not_end_the_schedule() {
+        let spec = BackupSpec { at: Some("00:00".to_owned()), ..BackupSpec::default() };
+        let is_late = |newest| is_late(&spec, Some(BackupId::at(newest)));
+        let now = wall_millis() / 1000;
+        assert!(!is_late(now));
+        assert!(is_late(now + 90_000));
+    }
+}

@@ -1,0 +1,124 @@
+//! A follower node's copy of the database: where it comes from, and how far it goes.
+
+use std::io;
+use std::sync::Arc;
+
+use quorate_core::Report;
+use quorate_core::authority::Inheritance;
+use quorate_core::follow::Copy;
+use quorate_core::state::{Partner, Source};
+use quorate_postgres::{Error, Settings, clone_by, clone_foreign, copy_dir};
+use quorate_replication::{BoxFuture, BoxStream, Target};
+
+use super::call::{Ask, Reply, call};
+use super::login::Login;
+use super::{archive, foreign};
+use crate::database::Database;
+use crate::node::{Node, wall_millis};
+use crate::wal::feed::Answer;
+
+/// Connects `pg_basebackup` and `pg_rewind` to the other cluster's writer.
+struct FromCluster {
+    /// `None`: it has none.
+    writer: Option<String>,
+    partner: Partner,
+    number: u64,
+    system_id: Option<u64>,
+}
+
+impl Target for FromCluster {
+    /// A failure reaches the program, so that the next attempt looks for the writer anew.
+    fn open(&self) -> BoxFuture<'_, io::Result<BoxStream>> {
+        Box::pin(async move {
+            let no_writer = "the other cluster's writer does not serve now";
+            let Some(writer) = &self.writer else { return Ok(foreign::refusal(no_writer)) };
+            let ask = Ask::Copy { number: self.number, system_id: self.system_id };
+            Ok(match call(writer, &self.partner, ask).await {
+                Ok((Reply::Tunnel(Answer::Welcome { .. }), stream)) => Box::new(stream),
+                Ok(_) => foreign::refusal(no_writer),
+                Err(why) => foreign::refusal(&why.to_string()),
+            })
+        })
+    }
+}
+
+/// The target for copies, while this cluster follows another one.
+pub(crate) fn copy_target(node: &Node) -> Option<Arc<dyn Target>> {
+    let state = node.parts.consensus.state();
+    let partner = state.lead.source().and(state.lead.partner())?.clone();
+    let writer = node.following.remote_status(&partner).and_then(|(remote, _)| remote.writer);
+    let writer = writer.map(|writer| node.following.route(&writer.link));
+    let (number, system_id) = (state.lead.number, state.system_id);
+    Some(Arc::new(FromCluster { writer, partner, number, system_id }))
+}
+
+/// Replaces the data directory by a copy from the source.
+pub(crate) async fn clone(
+    node: &Node,
+    database: &Database,
+    (source, settings): (&Source, &Settings),
+    progress: impl FnMut(u64, u64) + Send + 'static,
+) -> Result<(), String> {
+    let (options, explain) = (&*database.options, |e: Error| format!("{e}. {}", e.hint()));
+    match source {
+        Source::Cluster(_) => {
+            return database.clone_from(settings, progress).await.map_err(explain);
+        }
+        Source::Server { .. } => {
+            let login = Login::of(source)?;
+            let host = foreign::best(&login, node.parts.consensus.state().system_id).await?.host;
+            database.copy.set_target(Some(Arc::new(foreign::Copy { login, host })));
+            database.before_copy().await.map_err(explain)?;
+            clone_foreign(options, settings, &copy_dir(options), progress)
+                .await
+                .map_err(explain)?;
+        }
+        Source::Archive(folder) => {
+            database.before_copy().await.map_err(explain)?;
+            let fill = |data| archive::unpack(node, folder, (options, data), progress);
+            clone_by(options, settings, fill).await.map_err(explain)??;
+        }
+    }
+    database.after_copy().map_err(explain)
+}
+
+/// What this node has now.
+///
+/// # Errors
+/// Why it has no usable copy.
+pub async fn own_copy(node: &Node) -> Result<Copy, String> {
+    let state = node.parts.consensus.state();
+    let (term, words) = (state.authority.term, |e: Error| e.to_string());
+    let database = node.parts.database.as_ref().ok_or("a witness has no data")?;
+    let probe = database.admin.probe().await.map_err(words)?;
+    let replayed = probe.replayed.filter(|_| probe.in_recovery && !state.lead.leads());
+    let (end, bytes) = replayed.zip(database.segment_bytes()).ok_or("this node does not follow")?;
+    let options = Arc::clone(&database.options);
+    let at =
+        tokio::task::spawn_blocking(move || quorate_postgres::position_at(&options, end, bytes));
+    let at = at.await.map_err(|e| e.to_string())?.map_err(words)?;
+    let timeline = Report { term, timeline: at.tli, lsn: end, forks: at.forks }.owner();
+    let ends_with_shutdown = matches!(state.lead.source(), Some(Source::Server { .. }))
+        && quorate_postgres::ends_with_shutdown(&database.options, (timeline, end), bytes)
+            .await
+            .map_err(words)?;
+    let wal =
+        Inheritance { term: database.admin.marked_term().await.map_err(words)?, timeline, end };
+    let last_commit = database.admin.last_replayed_commit().await.map_err(words)?;
+    // A superseded cluster's own commits say nothing about those of the other one.
+    let is_leaders = timeline >= state.authority.timeline_max;
+    let last_commit = last_commit.filter(|(_, at)| is_leaders && *at <= end).map(|(time, _)| time);
+    let is_admitted = database.is_admitted(term);
+    let lag = node.following.lag(term, end).filter(|_| is_admitted);
+    let mut known = node.following.lock();
+    Ok(Copy {
+        wal,
+        received: probe.received.max(known.placed).unwrap_or_default().max(end),
+        has_replayed_all: probe.is_exhausted(),
+        ends_with_shutdown,
+        leader_end: known.ends(term).end().filter(|_| is_admitted),
+        complete_until: lag
+            .map(|lag| wall_millis().saturating_sub(lag.as_millis() as u64 + 1))
+            .or(last_commit),
+    })
+}

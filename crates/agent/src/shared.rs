@@ -1,0 +1,11 @@
+//! The lowest layer: limits, the other nodes' reports, and the node's own small files.
+
+pub mod disk_mark;
+pub mod durable_file;
+pub mod health;
+pub mod idle;
+pub mod limits;
+pub mod progress;
+pub mod promise;
+#[cfg(feature = "sabotage")]
+pub mod sabotage;

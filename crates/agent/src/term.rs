@@ -1,0 +1,7 @@
+//! A writer's term, from its first commit to the switchover that ends it.
+
+pub mod drain;
+pub(crate) mod marker;
+pub mod reign;
+pub(crate) mod switchover;
+pub mod visible_commits;

@@ -1,0 +1,457 @@
+//! How a standby attaches to the writer. In the first messages on a WAL tunnel, the writer checks
+//! the standby's timeline history (rule R4). Nothing else passes before that, in either direction.
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use quorate_core::authority::{Authority, Phase};
+use quorate_core::gateway::SynchronousCommit;
+use quorate_core::node::{Data, Feed, Job, Server};
+use quorate_core::report::{self, Report};
+use quorate_core::state::State;
+use quorate_core::upstream::feeds;
+use quorate_core::{Lsn, NodeId, Term, TimelineId};
+use quorate_link::{Kind, LinkStream, Links, clock, frame};
+use quorate_replication::{BoxFuture, BoxStream, Ceiling, Target};
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+
+use crate::database::{Database, Seam};
+use crate::node::Node;
+use crate::run::Memory;
+use crate::shared::limits::{ASTRAY_RETRY, HELLO_BYTES_MAX, START_ASKS, UPSTREAM_SILENT};
+use crate::wal::dial_ahead::Dialled;
+
+/// The first message on a WAL tunnel: what the calling node wants.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Hello {
+    /// Stream WAL from the writer of this term. The caller's own WAL ends at `end`.
+    ///
+    /// `incomplete`: the caller's PostgreSQL needs this WAL before it accepts connections. `end` is
+    /// only a lower bound then, so the standby's feedback does not count. It connects anew once it
+    /// accepts connections.
+    Follow {
+        term: Term,
+        end: Report,
+        #[serde(default)]
+        incomplete: bool,
+        /// Where the WAL that an incomplete server needs begins, if that is before `end`.
+        #[serde(default)]
+        needs: Option<Lsn>,
+    },
+    /// Stream WAL from a standby that follows the writer of this term.
+    Cascade { term: Term, end: Report },
+    /// Copy the database from the writer of this term.
+    Copy { term: Term },
+    /// Get early WAL from the writer of this term, beside the stream.
+    Tail { term: Term },
+}
+
+/// The answer to [`Hello`].
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Answer {
+    /// Accepted. PostgreSQL's protocol follows.
+    Welcome {
+        /// The writer's timeline and its ancestors, in answers to [`Hello::Follow`].
+        timelines: Vec<TimelineId>,
+        /// The caller must have the same bytes there, or else copy the database (R28).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        seam: Option<Seam>,
+    },
+    /// The caller's WAL left the writer's history at this position: rewind first.
+    Diverged {
+        fork: Lsn,
+        /// A rewind cannot repair other bytes there (R28).
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        seam: Option<Seam>,
+    },
+    /// The WAL that the caller needs next is no longer kept: copy the database.
+    LogGone,
+    /// The called node is not the writer of that term, or cannot send WAL now.
+    NotServing { because: String },
+}
+
+impl Answer {
+    /// Accepts a caller without a comparison of WAL.
+    pub fn welcome(timelines: Vec<TimelineId>) -> Self {
+        Self::Welcome { timelines, seam: None }
+    }
+}
+
+/// An event that the WAL stream reports to the node's loop.
+#[derive(Debug)]
+pub enum FeedNews {
+    /// The writer of this term rejected this node's timeline history.
+    Diverged { term: Term, fork: Lsn },
+    /// The writer of this term no longer has the WAL that this node needs.
+    LogGone { term: Term },
+    /// The local WAL has other bytes than that of this term's writer, before `end`.
+    Differs { term: Term, end: Lsn },
+    /// The local server asks the writer of this term for a timeline that the writer never had.
+    Astray { term: Term, timeline: TimelineId },
+    /// The standby from which this node wanted to stream refused.
+    Refused { term: Term, because: String },
+}
+
+/// Connects the local walreceiver to the writer, or to a standby that follows the writer.
+pub struct Follow {
+    /// This node.
+    pub me: NodeId,
+    /// The node that sends the WAL.
+    pub from: NodeId,
+    /// Whether `from` is a standby.
+    pub cascaded: bool,
+    /// The writer's term.
+    pub term: Term,
+    /// Connections to nodes.
+    pub links: Links,
+    /// The local server, which reports the end of its WAL for each attempt.
+    pub database: Arc<Database>,
+    /// Receives the node's answers.
+    pub news: mpsc::Sender<FeedNews>,
+    /// The writer's timelines, from its last answer.
+    pub timelines: Mutex<Vec<TimelineId>>,
+    /// A stream to `from` for the first attempt.
+    pub dialled: Mutex<Option<Dialled>>,
+}
+
+impl Target for Follow {
+    fn ceiling(&self) -> Option<&Ceiling> {
+        Some(&self.database.ceiling)
+    }
+
+    fn awaits_writes(&self) -> bool {
+        let state = Arc::clone(&self.database.states().borrow());
+        let floor = state.documents.back().map(|it| it.document.synchronous_commit_floor());
+        floor.is_none_or(|floor| floor < SynchronousCommit::On)
+    }
+
+    fn open(&self) -> BoxFuture<'_, io::Result<BoxStream>> {
+        Box::pin(async move {
+            let (end, needs) = self.own_end().await?;
+            let incomplete = needs.is_some();
+            let own = end.clone();
+            let hello = match self.cascaded {
+                false => Hello::Follow { term: self.term, end, incomplete, needs },
+                true => Hello::Cascade { term: self.term, end },
+            };
+            let dialled = self.dialled.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let (answer, stream) = if let Some(dialled) = dialled
+                && let Some(stream) = dialled.stream().await
+            {
+                greet_on(stream, &hello).await?
+            } else {
+                greet(&self.links, self.from, &hello).await?
+            };
+            self.accept(answer, &own, incomplete).await?;
+            Ok(Box::new(stream) as BoxStream)
+        })
+    }
+
+    fn writers_timeline(&self) -> Option<TimelineId> {
+        self.timelines.lock().unwrap_or_else(PoisonError::into_inner).last().copied()
+    }
+
+    fn stream_start(&self, timeline: TimelineId, from: Lsn) -> BoxFuture<'_, Lsn> {
+        Box::pin(async move { self.later_start(timeline, from).await.unwrap_or(from) })
+    }
+
+    fn beside(&self) -> BoxFuture<'_, Infallible> {
+        match self.cascaded {
+            true => Box::pin(std::future::pending()),
+            false => Box::pin(crate::wal::overlap::receive_early_wal(self)),
+        }
+    }
+
+    fn asked(&self, timeline: TimelineId, from: Lsn) -> BoxFuture<'_, io::Result<()>> {
+        self.report_unknown(timeline);
+        Box::pin(async move {
+            let begun = self.database.begin_timeline(timeline, from).await;
+            begun.map_err(|error| {
+                tracing::warn!(%error, %timeline, "cannot begin a new timeline's WAL segment");
+                io::Error::other(error)
+            })
+        })
+    }
+}
+
+impl Follow {
+    /// The end of the local WAL. For incomplete data, also where the WAL begins that it needs.
+    pub(crate) async fn own_end(&self) -> io::Result<(Report, Option<Lsn>)> {
+        let incomplete = self.database.is_incomplete();
+        let end = self.database.lineage(self.term).await.map_err(io::Error::other)?;
+        let end =
+            end.ok_or_else(|| io::Error::other("this node does not know the end of the WAL yet"))?;
+        let needs = match incomplete {
+            true => Some(self.database.asks_from(&end).await.map_err(io::Error::other)?),
+            false => None,
+        };
+        Ok((end, needs))
+    }
+
+    /// Acts on the sender's answer. Fails unless WAL follows.
+    pub(crate) async fn accept(
+        &self,
+        answer: Answer,
+        own: &Report,
+        incomplete: bool,
+    ) -> io::Result<()> {
+        if let Answer::Welcome { seam: Some(seam), .. } | Answer::Diverged { seam: Some(seam), .. } =
+            &answer
+            && self.database.differs_at(own, seam).await
+        {
+            let _ = self.news.send(FeedNews::Differs { term: self.term, end: seam.end }).await;
+            return Err(io::Error::other("local WAL has other bytes than the writer's WAL"));
+        }
+        match answer {
+            Answer::Welcome { timelines, .. } => {
+                *self.timelines.lock().unwrap_or_else(PoisonError::into_inner) = timelines;
+                if !incomplete {
+                    self.database.admit(self.term, own.lsn);
+                }
+                self.database.discard_unlogged().await;
+                Ok(())
+            }
+            Answer::Diverged { fork, .. } => {
+                let _ = self.news.send(FeedNews::Diverged { term: self.term, fork }).await;
+                Err(io::Error::other(format!("local WAL diverged from the writer's WAL at {fork}")))
+            }
+            Answer::LogGone => {
+                let _ = self.news.send(FeedNews::LogGone { term: self.term }).await;
+                Err(io::Error::other("the writer no longer has the WAL that this node needs"))
+            }
+            Answer::NotServing { because } => {
+                if self.cascaded {
+                    let news = FeedNews::Refused { term: self.term, because: because.clone() };
+                    let _ = self.news.send(news).await;
+                }
+                Err(io::Error::other(because))
+            }
+        }
+    }
+
+    async fn later_start(&self, timeline: TimelineId, from: Lsn) -> Option<Lsn> {
+        // PostgreSQL itself rejects a start beyond the fork, which would hide the missing check.
+        #[cfg(feature = "sabotage")]
+        if crate::shared::sabotage::is("lineage") {
+            return None;
+        }
+        // A server with incomplete data does not tell what it has replayed.
+        let database = Some(&self.database).filter(|it| !it.is_incomplete())?;
+        let replayed = database.admin.probe().await.ok()?.replayed?;
+        let (options, bytes) = (database.options.clone(), database.segment_bytes()?);
+        let read =
+            move || quorate_postgres::stream_start(&options, (timeline, from), replayed, bytes);
+        tokio::task::spawn_blocking(read).await.ok()
+    }
+
+    /// Reports that the local server asks for a timeline that the writer never had.
+    fn report_unknown(&self, timeline: TimelineId) {
+        // Only the writer sends its timelines.
+        if self.cascaded {
+            return;
+        }
+        let known = self.timelines.lock().unwrap_or_else(PoisonError::into_inner);
+        if !known.contains(&timeline) {
+            // If the queue is full, the next attempt reports it.
+            let _ = self.news.try_send(FeedNews::Astray { term: self.term, timeline });
+        }
+    }
+}
+
+/// Connects `pg_basebackup` and `pg_rewind` to the writer.
+pub struct Copy {
+    /// The writer.
+    pub writer: NodeId,
+    /// Its term.
+    pub term: Term,
+    /// Connections to nodes.
+    pub links: Links,
+}
+
+impl Target for Copy {
+    fn open(&self) -> BoxFuture<'_, io::Result<BoxStream>> {
+        Box::pin(async move {
+            match greet(&self.links, self.writer, &Hello::Copy { term: self.term }).await? {
+                (Answer::Welcome { .. }, stream) => Ok(Box::new(stream) as BoxStream),
+                (Answer::Diverged { .. } | Answer::LogGone, _) => Err(io::Error::other(
+                    "the writer rejected the request to copy its data directory",
+                )),
+                (Answer::NotServing { because }, _) => Err(io::Error::other(because)),
+            }
+        })
+    }
+}
+
+pub(crate) async fn greet(
+    links: &Links,
+    writer: NodeId,
+    hello: &Hello,
+) -> io::Result<(Answer, LinkStream)> {
+    let stream = links.dial(writer, Kind::Wal).await.map_err(io::Error::other)?;
+    greet_on(stream, hello).await
+}
+
+async fn greet_on(mut stream: LinkStream, hello: &Hello) -> io::Result<(Answer, LinkStream)> {
+    frame::write_json(&mut stream, hello, HELLO_BYTES_MAX).await.map_err(io::Error::other)?;
+    let answer = frame::read_json(&mut stream, HELLO_BYTES_MAX).await.map_err(io::Error::other)?;
+    Ok((answer, stream))
+}
+
+/// The timeline history of a writer. The WAL of its standbys must be part of it (R4).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Lineage {
+    /// The term.
+    pub term: Term,
+    /// The timeline it writes.
+    pub timeline: TimelineId,
+    /// Where each ancestor ended, oldest first.
+    pub forks: Vec<(TimelineId, Lsn)>,
+}
+
+impl Lineage {
+    /// The timeline and all its ancestors.
+    pub fn timelines(&self) -> Vec<TimelineId> {
+        self.forks.iter().map(|(timeline, _)| *timeline).chain([self.timeline]).collect()
+    }
+
+    /// Whether a standby whose WAL ends here may attach.
+    ///
+    /// # Errors
+    /// The position at which its WAL left this history.
+    pub fn admits(&self, end: &Report) -> Result<(), Lsn> {
+        #[cfg(feature = "sabotage")]
+        if crate::shared::sabotage::is("lineage") {
+            return Ok(());
+        }
+        report::on_history(end, self.timeline, &self.forks)
+    }
+}
+
+impl Memory {
+    /// Acts on a report of the WAL stream.
+    pub(crate) fn take_feed(&mut self, node: &Arc<Node>, news: FeedNews) {
+        match news {
+            FeedNews::Diverged { term, fork } => {
+                self.fork = Some(fork);
+                if matches!(self.feed, Feed::Open { term: t, .. } if t == term) {
+                    self.feed = Feed::Diverged { term };
+                    self.stop_asking(node);
+                }
+            }
+            FeedNews::LogGone { term } => {
+                if matches!(self.feed, Feed::Open { term: t, .. } if t == term) {
+                    tracing::warn!(
+                        %term,
+                        "the writer no longer has the WAL that this node needs: this node copies \
+                         the data directory once the writer is ready"
+                    );
+                    self.feed = Feed::LogGone { term };
+                    self.stop_asking(node);
+                }
+            }
+            FeedNews::Differs { term, end } => {
+                if matches!(self.feed, Feed::Open { term: t, .. } if t == term) {
+                    tracing::warn!(
+                        %term, %end,
+                        "local WAL has other bytes than the writer's, as after the replay of a torn \
+                         record: this node copies the data directory once the writer is ready"
+                    );
+                    self.fork = Some(end);
+                    self.feed = Feed::Differs { term };
+                    self.stop_asking(node);
+                }
+            }
+            FeedNews::Refused { term, because } => {
+                if let Feed::Open { from, term: t } = self.feed
+                    && t == term
+                {
+                    tracing::warn!(%from, "following the writer, not another standby: {because}");
+                    self.upstream.refuse(clock::now());
+                }
+            }
+            FeedNews::Astray { term, timeline } => {
+                let now = clock::now();
+                let lately = self.astray.is_some_and(|at| now.since(at) < ASTRAY_RETRY);
+                if !lately && matches!(self.feed, Feed::Open { term: t, .. } if t == term) {
+                    tracing::warn!(
+                        %term, %timeline,
+                        "PostgreSQL waits for a timeline that the writer never had: Quorate \
+                         restarts PostgreSQL"
+                    );
+                    self.astray = Some(now);
+                    self.feed = Feed::Astray { term };
+                    self.stop_asking(node);
+                }
+            }
+        }
+    }
+
+    /// The node that this one follows instead of the writer.
+    pub(crate) fn upstream_of(&mut self, node: &Node, state: &State) -> Option<NodeId> {
+        let authority = &state.authority;
+        let wish = state.document().node(node.parts.me).follow;
+        let wish =
+            if state.lead.leads() { wish } else { node.with_view(quorate_core::follow::head) };
+        // A node in the cohort must follow the writer itself: its copy counts for commits.
+        let may_cascade = !authority.cohort().contains(&node.parts.me);
+        let wish = wish.filter(|wish| may_cascade && authority.writer != Some(*wish));
+        let now = clock::now();
+        let usable = wish.is_some_and(|wish| {
+            let peer = node.parts.health.peers().remove(&wish).unwrap_or_default();
+            let heard = peer.heard.is_some_and(|at| now.since(at) < UPSTREAM_SILENT) && !peer.gone;
+            heard && peer.status.is_some_and(|status| feeds(&status, authority.term))
+        });
+        let first = !matches!(self.feed, Feed::Open { .. });
+        self.upstream.choose(wish, usable, first, now)
+    }
+
+    /// Stops a starting server that waits for WAL, if another step can help it. Marks its data as
+    /// incomplete, so that the next start gets WAL from the writer.
+    ///
+    /// PostgreSQL accepts no connections before its data is consistent. It reads each segment from
+    /// the newest timeline's file, of which this standby may have only the beginning. It also waits
+    /// while it cannot tell which transactions were running, such as one with very many
+    /// subtransactions.
+    ///
+    /// If a writer is promoted, it may lack just this copy. During an election, just this node's
+    /// report may be missing.
+    pub(crate) fn start_with_log(&mut self, node: &Node, authority: &Authority, open: bool) {
+        let Some(database) = &node.parts.database else { return };
+        let starts = self.job.as_ref().is_some_and(|r| r.job == Job::Start);
+        let nobody = authority.phase == Phase::Electing || authority.writer == Some(node.parts.me);
+        let silent = database.feed.holds() && database.fact() == Server::Starting;
+        let asks = starts && self.data == Data::Ready && (nobody || open) && silent;
+        let now = clock::now();
+        self.start_asks = asks.then(|| self.start_asks.unwrap_or(now));
+        if self.start_asks.is_none_or(|at| now.since(at) < START_ASKS) {
+            return;
+        }
+        self.start_asks = None;
+        if let Err(e) = database.lacks_log() {
+            tracing::error!(error = %e, "cannot mark the data directory as incomplete");
+            return;
+        }
+        tracing::warn!("PostgreSQL needs more WAL before it accepts connections: Quorate stops it");
+        self.data = Data::Incomplete;
+        if let Some(running) = self.job.take() {
+            running.cancel();
+        }
+    }
+
+    /// Stops asking the writer for WAL: its answer stays the same until the local WAL changes.
+    fn stop_asking(&mut self, node: &Node) {
+        if let Some(database) = &node.parts.database {
+            database.feed.set_target(None);
+        }
+        // A starting server would wait for ever.
+        if self.data.needs_log()
+            && let Some(running) = self.job.take()
+        {
+            running.cancel();
+        }
+    }
+}

@@ -95,7 +95,7 @@ pub async fn run(node: Arc<Node>, mut orders: mpsc::Receiver<Order>) -> std::io:
     let (feed_news, mut feeds) = mpsc::channel(MESSAGES_MAX);
     let mut memory = Memory::new(&node, feed_news)?;
     let mut state = node.parts.consensus.watch();
-    let mut facts = node.parts.database.as_ref().map(|d| d.facts());
+    let mut facts = node.parts.database.as_ref().map(|d| d.probes.facts());
     let mut server = node.parts.database.as_ref().map(|d| d.server.status());
     if let Some(database) = node.parts.database.clone() {
         quorate_tasks::spawn(
@@ -194,7 +194,8 @@ async fn cycle(
 /// server changes by itself.
 fn admit_reads(node: &Node, memory: &Memory, state: &State) {
     let reads = &node.parts.reads;
-    let standby = node.parts.database.as_ref().is_some_and(|d| d.is_standby_that_shows_all());
+    let standby =
+        node.parts.database.as_ref().is_some_and(|d| d.probes.is_standby_that_shows_all());
     let quiet = memory.job.as_ref().is_none_or(|r| r.job == Job::Freeze);
     // The record names this node as the writer: the last probe may be from before its promotion.
     let named =
@@ -281,8 +282,8 @@ fn take_in(node: &Arc<Node>, memory: &mut Memory, messages: &mpsc::Sender<Messag
         && memory.data == Data::Ready
         && memory.job.is_none()
     {
-        let settings = database.settings(state, parts.me, database.part());
-        database.change_settings(|now| *now = settings);
+        let settings = database.config.settings(state, parts.me, database.config.part());
+        database.config.change_settings(|now| *now = settings);
         memory.document = version;
     }
     let other_writer = state.authority.writer.filter(|w| *w != parts.me);
@@ -313,10 +314,12 @@ fn identify(
     state: &State,
 ) {
     let Some(database) = &node.parts.database else { return };
-    let facts = database.facts();
+    let facts = database.probes.facts();
     let Some(ours) = facts.borrow().probe.as_ref().map(|p| p.system_id) else { return };
     match state.system_id {
-        Some(theirs) if theirs != ours && memory.job.is_none() && !database.is_other_version() => {
+        Some(theirs)
+            if theirs != ours && memory.job.is_none() && !database.directory.is_other_version() =>
+        {
             memory.data = Data::Refused(format!(
                 "the data directory holds data of another cluster (system identifier {ours}), not \
                  the cluster's ({theirs}). If another node is the writer, rename the directory, \
@@ -378,7 +381,8 @@ impl Memory {
             .and_then(|s| s.writer);
         let word = writer_word.filter(|w| w.term == term);
         let me = node.parts.me;
-        let is_silent = node.parts.database.as_ref().is_some_and(|d| d.fact() == Server::Hung);
+        let is_silent =
+            node.parts.database.as_ref().is_some_and(|d| d.probes.fact() == Server::Hung);
         let is_irreplaceable =
             is_silent && self.reign.is_some() && node.with_view(|cluster| !cluster.can_replace(me));
         NodeView {
@@ -391,7 +395,7 @@ impl Memory {
                 .parts
                 .database
                 .as_ref()
-                .map_or(Server::Down, |d| d.fact_as(is_irreplaceable)),
+                .map_or(Server::Down, |d| d.probes.fact_as(is_irreplaceable)),
             data: self.data.clone(),
             job: self.job.as_ref().map(|r| r.job),
             feed: self.feed,
@@ -408,7 +412,7 @@ impl Memory {
             lease_clear: node.parts.health.lease_clear(term) && node.following.may_serve(state),
             upstream,
             restart: self.restart.is_some() && !self.restarting || node.anchor.wants_restart(term),
-            starved: node.parts.database.as_ref().is_some_and(|d| d.lacks_resources()),
+            starved: node.parts.database.as_ref().is_some_and(|d| d.config.lacks_resources()),
             yields: self.stepped_down.is_some_and(|at| clock::now().since(at) < YIELD)
                 && !word.is_some_and(|w| w.serving),
             disk_error: node.parts.health.symptoms().disk_error,
@@ -480,7 +484,7 @@ impl Memory {
             (_, found) => found,
         };
         if let Some(database) = &node.parts.database {
-            database.look();
+            database.probes.look();
         }
         self.trouble = match &outcome {
             Outcome::Failed { what, why } => Some(format!("could not {what}: {why}")),
@@ -564,9 +568,9 @@ impl Memory {
         if let Some(running) = self.job.take() {
             running.cancel();
         }
-        database.feed.close().await;
+        database.relays.feed.close().await;
         self.feed = Feed::Closed;
-        database.spoil().map_err(|e| e.to_string())?;
+        database.directory.spoil().map_err(|e| e.to_string())?;
         self.data = Data::Spoilt;
         Ok(())
     }

@@ -87,7 +87,7 @@ pub(crate) async fn check(
     let settings = |document: &Document| {
         let version = DocumentVersion { version: 0, at: 0, document: document.clone().into() };
         let state = State { documents: VecDeque::from([version]), ..State::default() };
-        database.settings(&state, me, Part::Writer)
+        database.config.settings(&state, me, Part::Writer)
     };
     // Only one trial can exist at a time, so this one ends here.
     if let Some(trial) = trial {

@@ -432,7 +432,7 @@ impl quorate_gateway::World for Cluster {
                 );
             }
             let database = self.node.parts.database.as_ref();
-            if !sure && !database.is_some_and(|d| d.has_replayed_all()) {
+            if !sure && !database.is_some_and(|d| d.probes.has_replayed_all()) {
                 let text = "this node has WAL left to replay, so its passwords may be old";
                 return Err(text.to_owned());
             }

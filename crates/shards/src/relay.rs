@@ -148,7 +148,8 @@ fn permit<'a>(context: &'a Context, citus: &UnixStream) -> Result<(&'a Gate, Ter
     if is_apart(&state) {
         return Err(refused(HELD));
     }
-    let is_standby = database.part() == Part::Standby && state.authority.writer != Some(parts.me);
+    let is_standby =
+        database.config.part() == Part::Standby && state.authority.writer != Some(parts.me);
     let gate = if is_standby { &parts.reads } else { &parts.gate };
     Ok((gate, gate.term().ok_or_else(|| refused("this node serves no clients now: try again"))?))
 }

@@ -52,7 +52,7 @@ pub(crate) async fn build(context: &Context<'_>, term: Term) -> Result<(), Error
             progress.step(format!("running pg_upgrade: {}", step.trim()));
         }
     };
-    let settings = database.spare_settings(None);
+    let settings = database.config.spare_settings(None);
     spare::upgrade((&old.options, &new.options), &superuser, &settings, on_line)
         .await
         .map_err(failed)?;

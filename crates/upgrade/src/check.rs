@@ -181,9 +181,11 @@ async fn of_database(
 pub async fn on_host(database: &Database, needs: &HostNeeds) -> Vec<String> {
     let HostNeeds { major, bytes, libraries, extensions } = needs;
     let found = async {
-        let spare =
-            quorate_postgres::spare::server(&database.options, database.programs(*major).await?)?;
-        let parameters = &database.spare_settings(None).parameters;
+        let spare = quorate_postgres::spare::server(
+            &database.options,
+            database.spares.programs(*major).await?,
+        )?;
+        let parameters = &database.config.spare_settings(None).parameters;
         lacks(&spare, &Needs { bytes: *bytes, libraries, extensions, parameters }).await
     };
     found.await.unwrap_or_else(|error| vec![failed(error).to_string()])
@@ -211,7 +213,7 @@ pub async fn settings_of_spare(
     all: &BTreeMap<String, String>,
 ) -> Result<(), Error> {
     let (_, major) = upgrade.majors();
-    let programs = database.programs(major).await.map_err(failed)?;
+    let programs = database.spares.programs(major).await.map_err(failed)?;
     let spare = quorate_postgres::spare::server(&database.options, programs).map_err(failed)?;
     let refuse = |what: String| {
         Err(Error::Refused(format!(

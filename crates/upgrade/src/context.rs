@@ -61,7 +61,8 @@ impl<'a> Context<'a> {
         upgrade: &'a Upgrade,
     ) -> Result<Self, Error> {
         let (serves, other) = upgrade.majors();
-        let spare = Spare::new(database, database.programs(other).await.map_err(failed)?).await?;
+        let spare =
+            Spare::new(database, database.spares.programs(other).await.map_err(failed)?).await?;
         let own = Server::local(
             format!("PostgreSQL {serves}"),
             database.admin.superuser_login("postgres"),

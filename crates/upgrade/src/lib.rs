@@ -110,8 +110,8 @@ async fn keep_spare(
     state: &State,
     upgrade: &Upgrade,
 ) -> Result<(), Error> {
-    let turn = database.spare_turn.lock().await;
-    if database.is_other_version() {
+    let turn = database.spares.turn.lock().await;
+    if database.directory.is_other_version() {
         return Ok(());
     }
     let context = Context::new(node, database, upgrade_progress, upgrade).await?;
@@ -152,7 +152,7 @@ async fn clean_up(
 ) -> Result<(), Error> {
     let is_done =
         state.upgrade.as_ref().is_some_and(|it| Some(it.revision) == *cleaned && !it.is_ending);
-    if is_done || database.data() != Data::Ready || database.status().is_none() {
+    if is_done || database.directory.data() != Data::Ready || database.status().is_none() {
         return Ok(());
     }
     let server = Server::local("PostgreSQL", database.admin.superuser_login("postgres"));
@@ -160,7 +160,7 @@ async fn clean_up(
     subscription::drop_slots(&admin, PREFIX, &[]).await?;
     let Some(upgrade) = &state.upgrade else {
         // An upgrade may have begun since the state was read.
-        let _turn = database.spare_turn.lock().await;
+        let _turn = database.spares.turn.lock().await;
         if node.parts.consensus.state().upgrade.is_none() {
             for leftover in quorate_postgres::spare::leftovers(&database.options) {
                 quorate_postgres::spare::discard(&leftover).await.map_err(failed)?;

@@ -34,7 +34,7 @@ pub(crate) async fn rehearse(database: &Database, major: u32) -> Result<Checked,
         old.process.stop(Mode::Immediate).await;
         return Ok(Checked { obstacles, notes: Vec::new() });
     }
-    let programs = database.programs(major).await.map_err(failed)?;
+    let programs = database.spares.programs(major).await.map_err(failed)?;
     let new = quorate_agent::database::rehearsal::server(database, programs).await?;
     let checked = match Box::pin(convert(database, old, &new)).await {
         Ok(()) => compare(&writer, &new).await,
@@ -77,7 +77,7 @@ async fn convert(database: &Database, old: Spare, new: &Spare) -> Result<(), Err
     old.prepare_for_pg_upgrade().await?;
     citus::save(&old.server).await?;
     old.process.stop(Mode::Fast).await;
-    let settings = database.spare_settings(None);
+    let settings = database.config.spare_settings(None);
     spare::upgrade((&old.options, &new.options), superuser, &settings, |_| {})
         .await
         .map_err(failed)?;

@@ -75,7 +75,7 @@ pub(crate) async fn streamed(
         let state = context.node.parts.consensus.state();
         consumers::drop_publications(&state, &pair.name, &context.spare.server).await?;
     }
-    let parameters = context.database.spare_settings(None).parameters;
+    let parameters = context.database.config.spare_settings(None).parameters;
     check::settings_of_spare(context.database, &record, &parameters, &parameters).await?;
     flush_archive(context).await?;
     spare.batch("CHECKPOINT").await?;

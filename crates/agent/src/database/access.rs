@@ -21,7 +21,7 @@ impl Database {
     pub(super) async fn keep_connections(&self) {
         loop {
             tokio::time::sleep(ACCESS_EVERY).await;
-            if matches!(self.fact(), Server::Standby | Server::Writer(_)) {
+            if matches!(self.probes.fact(), Server::Standby | Server::Writer(_)) {
                 // `quorate status` reports statements that keep failing.
                 let _ = Box::pin(self.admin.renew_logged_session()).await;
                 self.open_connections().await;
@@ -32,7 +32,7 @@ impl Database {
     /// On a writer, restores what is missing at once, and then every [`ACCESS_EVERY`]. `last` is
     /// when that was done last.
     pub(super) fn keep_access(self: &Arc<Self>, last: &mut Option<Moment>) {
-        if !matches!(self.fact(), Server::Writer(_)) {
+        if !matches!(self.probes.fact(), Server::Writer(_)) {
             *last = None;
             return;
         }

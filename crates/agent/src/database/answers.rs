@@ -42,6 +42,16 @@ impl Answers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn silence(&self) -> Silence {
+        self.lock().silence
+    }
+
+    pub(super) fn slow_answer(&self) -> Option<Duration> {
+        let observed = self.lock();
+        let missing = Some(observed.silence.length).filter(|length| *length >= SERVER_PROMPT);
+        observed.recent_slowest().max(missing)
+    }
+
     fn note_answer(&self) {
         let mut observed = self.lock();
         let took = std::mem::take(&mut observed.silence).length;
@@ -72,27 +82,15 @@ impl Observed {
 }
 
 impl Database {
-    /// What was observed since the server's last answer.
-    pub fn silence(&self) -> Silence {
-        self.answers.lock().silence
-    }
-
-    /// The time of the slowest recent answer, or of the missing one, unless all were prompt.
-    pub fn slow_answer(&self) -> Option<Duration> {
-        let observed = self.answers.lock();
-        let missing = Some(observed.silence.length).filter(|length| *length >= SERVER_PROMPT);
-        observed.recent_slowest().max(missing)
-    }
-
     /// Probes the server until the process ends.
     pub async fn watch_server(self: Arc<Self>) {
         let mut status = self.server.status();
         loop {
             let running = status.borrow_and_update().clone();
             // Answers of an earlier server process say nothing about this one.
-            self.facts.send_replace(Facts::default());
-            *self.answers.lock() = Observed::default();
-            self.recovery_progress.send_replace(None);
+            self.probes.facts.send_replace(Facts::default());
+            *self.probes.answers.lock() = Observed::default();
+            self.probes.recovery_progress.send_replace(None);
             let watching = async {
                 let Status::Running { pid } = running else { return std::future::pending().await };
                 tokio::join!(
@@ -116,14 +114,14 @@ impl Database {
             self.keep_access(&mut access);
             tokio::select! {
                 () = quorate_tasks::tick(PROBE_EVERY) => {}
-                () = self.look.notified() => {}
+                () = self.probes.look.notified() => {}
             }
         }
     }
 
     /// Counts only time in which this task ran: an answer may have waited for Quorate.
     async fn watch_silence(&self, postmaster: i32) {
-        let mut facts = self.facts.subscribe();
+        let mut facts = self.probes.facts.subscribe();
         // A starting server does not answer either.
         let _ = facts.wait_for(|facts| facts.probe.is_some()).await;
         let mut pause = PROBE_EVERY + SILENCE_LOOK;
@@ -136,13 +134,13 @@ impl Database {
             pause = tokio::select! {
                 biased;
                 _ = facts.changed() => {
-                    self.answers.note_answer();
+                    self.probes.answers.note_answer();
                     PROBE_EVERY + SILENCE_LOOK
                 }
                 activity = look => {
                     let step = clock::now().since(began).min(OBSERVER_GAP);
                     let activity = activity.unwrap_or_default();
-                    self.answers.note_look(step, activity);
+                    self.probes.answers.note_look(step, activity);
                     if activity.has_blocked_login && self.admin.is_probe_logging_in() {
                         self.note_lock().await;
                     }
@@ -161,11 +159,11 @@ impl Database {
     /// and both need the probe. After a restart, Quorate reads the end of such a server's WAL from
     /// its files instead ([`quorate_core::node::Data::Mute`]).
     async fn note_lock(&self) {
-        self.facts.send_modify(|_| {});
-        let since = *self.answers.lock().locked_since.get_or_insert_with(clock::now);
-        if self.fact() == Server::Standby
-            && self.part() == Part::Standby
-            && *self.feed.live().borrow() == 0
+        self.probes.facts.send_modify(|_| {});
+        let since = *self.probes.answers.lock().locked_since.get_or_insert_with(clock::now);
+        if self.probes.fact() == Server::Standby
+            && self.config.part() == Part::Standby
+            && *self.relays.feed.live().borrow() == 0
             && clock::now().since(since) >= LOCKED_STANDBY_WAIT
         {
             tracing::warn!("restarting PostgreSQL, because its WAL ends while a catalog is locked");
@@ -177,15 +175,15 @@ impl Database {
         let asked = clock::now();
         match self.admin.probe().await {
             Ok(probe) => {
-                self.answers.lock().locked_since = None;
-                self.check_resources(&probe).await;
-                self.facts.send_modify(|facts| facts.take(probe, asked));
+                self.probes.answers.lock().locked_since = None;
+                self.config.check_resources(&probe).await;
+                self.probes.facts.send_modify(|facts| facts.take(probe, asked));
             }
             Err(e) if e.is_locked() => self.note_lock().await,
             // A server whose connections are all taken is busy, not hung.
-            Err(e) if e.is_server_full() => self.facts.send_modify(|_| {}),
+            Err(e) if e.is_server_full() => self.probes.facts.send_modify(|_| {}),
             Err(_) if clock::now().since(asked) < SERVER_PROMPT => {
-                self.answers.lock().rejected = Some(clock::now());
+                self.probes.answers.lock().rejected = Some(clock::now());
             }
             Err(_) => {}
         }

@@ -13,28 +13,23 @@ use tokio::time::sleep;
 use super::Database;
 
 impl Database {
-    /// That progress as text. It changes only if the server gets further.
-    pub fn recovery_progress(&self) -> Option<String> {
-        self.recovery_progress.borrow().clone()
-    }
-
     /// Runs until dropped.
     pub(super) async fn watch_recovery(&self) {
         loop {
             quorate_tasks::tick(WORK_LOOK).await;
             if self.is_recovering() {
                 self.follow_recovery().await;
-                self.recovery_progress.send_replace(None);
+                self.probes.recovery_progress.send_replace(None);
             }
         }
     }
 
     fn is_recovering(&self) -> bool {
-        !self.streams() && !self.has_replayed_all()
+        !self.probes.streams() && !self.probes.has_replayed_all()
     }
 
     async fn follow_recovery(&self) -> Option<()> {
-        let segment_bytes = self.wal_segment_bytes().await.ok()?;
+        let segment_bytes = self.wal.wal_segment_bytes().await.ok()?;
         let options = Arc::clone(&self.options);
         let end = tokio::task::spawn_blocking(move || last_segment_end(&options, segment_bytes));
         let end = end.await.ok()??;
@@ -51,7 +46,7 @@ impl Database {
             let has_written = written.replace(work.written).is_some_and(|it| it < work.written);
             let of_checkpoint = || format!("checkpoints have written {} MB", work.written >> 20);
             if let Some(text) = of_replay.or_else(|| has_written.then(of_checkpoint)) {
-                self.recovery_progress.send_replace(Some(text));
+                self.probes.recovery_progress.send_replace(Some(text));
             }
             sleep(WORK_LOOK).await;
         }

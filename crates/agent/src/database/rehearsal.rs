@@ -12,7 +12,7 @@ pub async fn rehearse<T>(
     database: &Database,
     work: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Error> {
-    let _turn = database.rehearsal_turn.lock().await;
+    let _turn = database.spares.rehearsal_turn.lock().await;
     rehearsal::clear(&database.options).await.map_err(failed)?;
     let result = work.await;
     rehearsal::clear(&database.options).await.map_err(failed)?;
@@ -22,7 +22,7 @@ pub async fn rehearse<T>(
 /// Removes the servers of a rehearsal that was interrupted.
 pub async fn clean_up(database: &Database) {
     if rehearsal::has_leftovers(&database.options)
-        && let Ok(_turn) = database.rehearsal_turn.try_lock()
+        && let Ok(_turn) = database.spares.rehearsal_turn.try_lock()
         && let Err(error) = rehearsal::clear(&database.options).await
     {
         tracing::debug!(%error, "cannot remove the files of a rehearsal");

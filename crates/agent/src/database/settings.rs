@@ -1,19 +1,19 @@
 //! The settings of the server: at its start, and changes while it runs.
 
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_core::NodeId;
 use quorate_core::document::Document;
 use quorate_core::replay::checkpoint_bytes;
-use quorate_core::sizing::{Choice, buffer_bytes};
+use quorate_core::sizing::{Choice, Host, buffer_bytes};
 use quorate_core::state::State;
-use quorate_core::status::Archive;
-use quorate_postgres::{
-    ControlData, Error, ServerOptions, Settings, Status, SynchronousCommit, Written,
-};
+use tokio::sync::watch;
 
-use super::Database;
+use quorate_postgres::{
+    ControlData, Error, Probe, Server, ServerOptions, Settings, Status, SynchronousCommit, Written,
+};
 
 /// The part that a server plays. Some settings apply to one of them only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -27,7 +27,7 @@ pub enum Part {
 
 /// The settings in the server's files, and the part for which they were written.
 #[derive(Debug)]
-pub(super) struct Files {
+struct Files {
     part: Part,
     /// `None` until this process has written them.
     settings: Option<Settings>,
@@ -45,7 +45,7 @@ pub(super) struct Files {
 
 impl Files {
     /// Begins with the `wal_keep_size` of an earlier process, so that its WAL stays.
-    pub(super) fn found(options: &ServerOptions) -> Self {
+    fn found(options: &ServerOptions) -> Self {
         let least = Settings::default().wal_keep_megabytes;
         let keep = quorate_postgres::kept_log(options).unwrap_or(least);
         Self {
@@ -73,7 +73,34 @@ fn is_timeout(name: &str) -> bool {
     name.eq_ignore_ascii_case(TIMEOUT)
 }
 
-impl Database {
+/// The server's configuration: what the cluster asks for, what its files have, and what it runs with.
+pub struct Config {
+    options: Arc<ServerOptions>,
+    server: Arc<Server>,
+    cluster: watch::Receiver<Arc<State>>,
+    host: Option<Host>,
+    /// Whether replay has paused because the writer has a higher `max_connections` or similar.
+    lacks_resources: AtomicBool,
+    /// The settings at the server's last start.
+    started_with: Mutex<Option<Settings>>,
+    /// The settings in its configuration files.
+    written: Mutex<Files>,
+    /// Settings that stay above the cluster document's values, because the writer's are higher.
+    kept: Mutex<Vec<String>>,
+}
+
+impl Config {
+    pub(super) fn new(
+        options: Arc<ServerOptions>,
+        server: Arc<Server>,
+        cluster: watch::Receiver<Arc<State>>,
+        host: Option<Host>,
+    ) -> Self {
+        let written = Mutex::new(Files::found(&options));
+        let (lacks_resources, started_with, kept) = Default::default();
+        Self { options, server, cluster, host, lacks_resources, started_with, written, kept }
+    }
+
     /// The settings that the cluster asks for.
     pub fn settings(&self, state: &State, me: NodeId, part: Part) -> Settings {
         let mut settings = settings(&state.document(), me, part);
@@ -191,8 +218,7 @@ impl Database {
     }
 
     /// Whether [`Self::use_writer_timers`] has something to change.
-    pub(crate) fn needs_writer_timers(&self, serves: bool) -> bool {
-        let is_promoted = self.status().is_some_and(|server| !server.in_recovery);
+    pub(crate) fn needs_writer_timers(&self, is_promoted: bool, serves: bool) -> bool {
         if !is_promoted && !serves {
             return false;
         }
@@ -211,11 +237,6 @@ impl Database {
         self.change_settings(|_| {});
     }
 
-    /// Stores the progress of WAL archiving, `None` if it is off.
-    pub fn set_archive(&self, archive: Option<Archive>) {
-        *self.archive.lock().unwrap_or_else(PoisonError::into_inner) = archive;
-    }
-
     fn lock_written(&self) -> MutexGuard<'_, Files> {
         self.written.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -229,7 +250,7 @@ impl Database {
         control: &ControlData,
     ) -> Settings {
         let mut settings = settings.clone();
-        let _ = self.segment_bytes.set(control.segment_bytes);
+
         let lowered = lowered(&settings, control);
         for (name, least) in &lowered {
             tracing::info!(
@@ -241,8 +262,42 @@ impl Database {
             settings.parameters.insert((*name).to_owned(), least.to_string());
         }
         let names = lowered.into_iter().map(|(name, _)| name.to_owned()).collect();
-        *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = names;
+        *self.kept() = names;
         settings
+    }
+
+    /// The names of the settings that [`Self::at_least_the_writers`] has raised.
+    pub(super) fn kept(&self) -> MutexGuard<'_, Vec<String>> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Remembers the settings with which the server is about to start.
+    pub(super) fn note_start(&self, settings: Settings) {
+        *self.started_with.lock().unwrap_or_else(PoisonError::into_inner) = Some(settings);
+    }
+
+    /// Whether the server must restart with `max_connections` and similar settings as high as the
+    /// writer's.
+    pub fn lacks_resources(&self) -> bool {
+        self.lacks_resources.load(Ordering::Relaxed)
+    }
+
+    /// PostgreSQL pauses replay when the writer raises `max_connections` or a similar setting above
+    /// the local value. Somebody may also have paused replay. Only in the first case does the
+    /// control file have a higher value.
+    pub(super) async fn check_resources(&self, probe: &Probe) {
+        let with = self.started_with.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let lacks = match with.filter(|_| probe.is_paused()) {
+            Some(settings) => self.lowers(&settings).await.unwrap_or(false),
+            None => false,
+        };
+        if lacks && !self.lacks_resources.swap(lacks, Ordering::Relaxed) {
+            tracing::warn!(
+                "restarting PostgreSQL with the writer's higher max_connections or similar \
+                 setting: the lower value has paused replay"
+            );
+        }
+        self.lacks_resources.store(lacks, Ordering::Relaxed);
     }
 
     /// Whether these settings are lower than the former writer's, so that a promotion needs a

@@ -91,7 +91,7 @@ impl Spare {
                 quorate_postgres::kill_leftovers(&self.options)?;
                 quorate_postgres::write_settings(
                     &self.options,
-                    &database.spare_settings(Some(&control)),
+                    &database.config.spare_settings(Some(&control)),
                 )?;
                 self.process.start_spare(upstream).await?;
             }

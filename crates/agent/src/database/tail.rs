@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::sync::OwnedMutexGuard;
 
-use super::Database;
+use super::{Database, WalFiles};
 use crate::shared::limits::{FREEZE_WAIT, POSITION_POLL, PROMOTE_WAIT};
 
 /// The tail, while nobody else may read or write it.
@@ -36,7 +36,7 @@ pub struct Seam {
     pub digest: [u8; 32],
 }
 
-impl Database {
+impl WalFiles {
     /// Opens the tail, once the last write of an earlier connection has ended.
     pub(crate) async fn open_tail(&self) -> Result<OpenTail, Error> {
         let turn = Arc::clone(&self.tail_turn).lock_owned().await;
@@ -58,42 +58,6 @@ impl Database {
         let _turn = self.tail_turn.lock().await;
         let own = own.clone();
         self.with_files(move |options| Tail::read(options, &own)).await
-    }
-
-    /// Lets the running server replay its tail, before its promotion.
-    ///
-    /// A promotion reads `pg_wal` once more in most cases. But if it did not, a new timeline would begin
-    /// without acknowledged commits.
-    pub(crate) async fn replay_tail(&self, term: Term) -> Result<(), Error> {
-        if !Tail::exists(&self.options) {
-            return Ok(());
-        }
-        let Some(tail) = self.tail_after(&self.frozen_end(term).await?).await? else {
-            return Ok(());
-        };
-        // The server may have the beginning of a record that is torn in the tail.
-        let from = self.whole_end().await?;
-        let (end, deadline) = (tail.end(), clock::now() + PROMOTE_WAIT);
-        let bytes = self.wal_segment_bytes().await?;
-        self.with_files(move |options| tail.place(options, from, bytes)).await?;
-        loop {
-            let probe = self.admin.probe().await?;
-            if probe.replayed >= Some(end) {
-                tracing::info!(%from, %end, "replayed the WAL that only the tail had");
-                return Ok(());
-            }
-            if clock::now() > deadline {
-                return Err(Error::Timeout { what: "replaying the tail", after: PROMOTE_WAIT });
-            }
-            if probe.is_paused() {
-                self.admin.pause_replay(false).await?;
-            }
-            // While it waits for its walreceiver, PostgreSQL does not look at its files.
-            if probe.is_exhausted() {
-                self.admin.terminate_walreceiver(FREEZE_WAIT).await?;
-            }
-            tokio::time::sleep(POSITION_POLL).await;
-        }
     }
 
     /// The seam with a node whose WAL is part of this history up to `end`. `None` in a cluster that
@@ -145,5 +109,43 @@ impl Database {
         let options = Arc::clone(&self.options);
         let done = tokio::task::spawn_blocking(move || work(&options)).await;
         done.map_err(|error| Error::NotRunning(error.to_string()))?
+    }
+}
+
+impl Database {
+    /// Lets the running server replay its tail, before its promotion.
+    ///
+    /// A promotion reads `pg_wal` once more in most cases. But if it did not, a new timeline would begin
+    /// without acknowledged commits.
+    pub(crate) async fn replay_tail(&self, term: Term) -> Result<(), Error> {
+        if !Tail::exists(&self.options) {
+            return Ok(());
+        }
+        let Some(tail) = self.wal.tail_after(&self.frozen_end(term).await?).await? else {
+            return Ok(());
+        };
+        // The server may have the beginning of a record that is torn in the tail.
+        let from = self.whole_end().await?;
+        let (end, deadline) = (tail.end(), clock::now() + PROMOTE_WAIT);
+        let bytes = self.wal.wal_segment_bytes().await?;
+        self.wal.with_files(move |options| tail.place(options, from, bytes)).await?;
+        loop {
+            let probe = self.admin.probe().await?;
+            if probe.replayed >= Some(end) {
+                tracing::info!(%from, %end, "replayed the WAL that only the tail had");
+                return Ok(());
+            }
+            if clock::now() > deadline {
+                return Err(Error::Timeout { what: "replaying the tail", after: PROMOTE_WAIT });
+            }
+            if probe.is_paused() {
+                self.admin.pause_replay(false).await?;
+            }
+            // While it waits for its walreceiver, PostgreSQL does not look at its files.
+            if probe.is_exhausted() {
+                self.admin.terminate_walreceiver(FREEZE_WAIT).await?;
+            }
+            tokio::time::sleep(POSITION_POLL).await;
+        }
     }
 }

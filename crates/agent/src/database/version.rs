@@ -3,14 +3,28 @@
 use std::sync::Arc;
 
 use quorate_postgres::{Error, Install, Mode, spare};
+use tokio::sync::Mutex;
 
-use super::marks::{REWOUND, SPOILT};
+use super::directory::{REWOUND, SPOILT};
 use super::{Database, Facts};
 
 /// Finds this host's programs of a major version. Blocks.
 pub type FindPrograms = Arc<dyn Fn(u32) -> Option<Install> + Send + Sync>;
 
-impl Database {
+/// What the servers beside the node's own share: those of upgrades and of rehearsals.
+pub struct Spares {
+    /// Locked while a spare server runs, or its directory changes.
+    pub turn: Mutex<()>,
+    /// Locked while a rehearsal has its servers.
+    pub(super) rehearsal_turn: Mutex<()>,
+    find_programs: FindPrograms,
+}
+
+impl Spares {
+    pub(super) fn new(find_programs: FindPrograms) -> Self {
+        Self { turn: Mutex::default(), rehearsal_turn: Mutex::default(), find_programs }
+    }
+
     /// This host's programs of a major version.
     pub async fn programs(&self, major: u32) -> Result<Install, Error> {
         let find = Arc::clone(&self.find_programs);
@@ -23,28 +37,24 @@ impl Database {
             hint: "Quorate needs no restart for that.",
         })
     }
+}
 
-    /// Whether the cluster has switched to a version that this node does not use yet.
-    pub fn is_other_version(&self) -> bool {
-        let version = self.cluster.borrow().authority.version;
-        version.is_some_and(|version| spare::is_other_version(&self.options, version.major))
-    }
-
+impl Database {
     /// Stops the server and the spare, and exchanges their directories.
     pub(crate) async fn exchange_version(&self, major: u32) -> Result<(), Error> {
         let (_, install, _turn) = tokio::join!(
             self.server.stop(Mode::Immediate),
-            self.programs(major),
-            self.spare_turn.lock()
+            self.spares.programs(major),
+            self.spares.turn.lock()
         );
-        self.facts.send_replace(Facts::default());
+        self.probes.facts.send_replace(Facts::default());
         let state = self.cluster.borrow().clone();
         if state.authority.version.is_none_or(|version| version.major != major) {
             return Ok(());
         }
         // They describe the former data.
-        self.take_mark(REWOUND)?;
-        self.take_mark(SPOILT)?;
+        self.directory.take_mark(REWOUND)?;
+        self.directory.take_mark(SPOILT)?;
         spare::exchange(&self.options, install?, state.system_id).await
     }
 }

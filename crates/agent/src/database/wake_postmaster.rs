@@ -21,8 +21,8 @@ const FIXED_SINCE: u32 = 16;
 /// Runs until the process ends.
 pub(crate) async fn run(database: Arc<Database>) {
     let mut pause = KNOCK_EVERY;
-    let mut tunnels = database.feed.live();
-    let mut facts = database.facts();
+    let mut tunnels = database.relays.feed.live();
+    let mut facts = database.probes.facts();
     loop {
         // `database` holds both senders.
         let _ = facts.wait_for(|it| it.probe.as_ref().is_some_and(|it| it.in_recovery)).await;
@@ -32,8 +32,8 @@ pub(crate) async fn run(database: Arc<Database>) {
         }
         sleep(pause).await;
         if database.options.install.major() >= FIXED_SINCE
-            || database.fact() != ServerFact::Standby
-            || !database.feed.is_unused()
+            || database.probes.fact() != ServerFact::Standby
+            || !database.relays.feed.is_unused()
         {
             pause = KNOCK_EVERY;
             continue;

@@ -78,13 +78,13 @@ pub async fn needs(node: &Node) -> HostCheck {
 
 /// Tells the running server from earlier ones.
 fn start_of(database: &Database) -> Option<u64> {
-    database.facts().borrow().probe.as_ref().map(|probe| probe.started_at.to_bits())
+    database.probes.facts().borrow().probe.as_ref().map(|probe| probe.started_at.to_bits())
 }
 
 /// Runs until the process ends.
 pub(crate) async fn run(node: Arc<Node>) {
     let Some(database) = node.parts.database.clone() else { return };
-    let mut facts = database.facts();
+    let mut facts = database.probes.facts();
     // A change of writer is when the result matters most.
     let occasion = |it: &State| (it.authority.term, it.authority.switchover.is_some());
     loop {

@@ -276,7 +276,7 @@ impl Looker {
     }
 
     async fn look_at_slots(&mut self) {
-        if !matches!(self.database.fact(), ServerFact::Standby | ServerFact::Writer(_)) {
+        if !matches!(self.database.probes.fact(), ServerFact::Standby | ServerFact::Writer(_)) {
             return;
         }
         // Before the slots are read: each finished copy must be among them.

@@ -132,12 +132,16 @@ impl Subscriptions {
 
 /// Writes the settings apart from the promotion, so that a failover does not wait for them.
 async fn use_writer_timers(database: &Arc<Database>, serves: bool) {
-    if !database.needs_writer_timers(serves) {
+    let is_due = || {
+        let is_promoted = database.status().is_some_and(|server| !server.in_recovery);
+        database.config.needs_writer_timers(is_promoted, serves)
+    };
+    if !is_due() {
         return;
     }
     let shared = Arc::clone(database);
-    let _ = tokio::task::spawn_blocking(move || shared.use_writer_timers(serves)).await;
-    if database.needs_writer_timers(serves) {
+    let _ = tokio::task::spawn_blocking(move || shared.config.use_writer_timers(serves)).await;
+    if is_due() {
         sleep(RETRY_AFTER).await;
     }
 }
@@ -147,7 +151,7 @@ async fn list(database: &Database) -> Option<Vec<Subscription>> {
     // Beside the probe of the same tick, this query would need a new connection.
     sleep(PROBE_GRACE).await;
     let all = database.admin.subscriptions().await.ok()?;
-    database.set_has_subscriptions(!all.is_empty());
+    database.config.set_has_subscriptions(!all.is_empty());
     Some(all)
 }
 

@@ -123,7 +123,7 @@ impl Watch {
             slow_flush_ms: slow.map(|(_, flush)| ms(flush)),
             processor_wait_ms: processor_wait.map(ms),
             overloaded_ms: overloaded.map(|since| ms(now.since(since))),
-            slow_answer_ms: parts.database.as_ref().and_then(|it| it.slow_answer()).map(ms),
+            slow_answer_ms: parts.database.as_ref().and_then(|it| it.probes.slow_answer()).map(ms),
             packet_loss: self.packet_loss.look(&links, now),
             large_packets_lost: black_holes.map(|(peer, _)| *peer).collect(),
             coordinator,

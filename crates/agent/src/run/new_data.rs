@@ -25,7 +25,7 @@ pub(crate) async fn clone(
 ) -> Outcome {
     connect_copies(node, database, source);
     if Box::pin(from_archive(node, database, messages.clone())).await {
-        database.copy.set_target(None);
+        database.relays.copy.set_target(None);
         return Outcome::Done;
     }
     let outcome = Box::pin(from_source(node, database, source, messages)).await;
@@ -73,13 +73,13 @@ async fn from_source(
     if let Some(source) = state.lead.source() {
         let settings = as_standby(node, database);
         let copied = Box::pin(follow::clone(node, database, (source, &settings), progress)).await;
-        database.copy.set_target(None);
+        database.relays.copy.set_target(None);
         let failed = |why| Outcome::Failed { what: "copy the data directory", why };
         return copied.map_or_else(failed, |()| Outcome::Done);
     }
     tracing::info!(from = %source.0, "copying the data directory");
     let result = database.clone_from(&as_standby(node, database), progress).await;
-    database.copy.set_target(None);
+    database.relays.copy.set_target(None);
     match result {
         Ok(()) => Outcome::Done,
         Err(e) => failed("copy the data directory", &e),
@@ -104,19 +104,21 @@ pub(crate) async fn rewind(
         Ok(()) => database.rewind(&as_standby(node, database), copy_progress(messages)).await,
         Err(e) => Err(e),
     };
-    database.copy.set_target(None);
+    database.relays.copy.set_target(None);
     match result {
         Ok(()) => Outcome::Done,
-        Err(e) if matches!(e.retry(), quorate_postgres::Retry::Never) => match database.spoil() {
-            Ok(()) => Outcome::Spoilt { why: e.to_string() },
-            Err(e) => failed("mark the data directory as unusable", &e),
-        },
+        Err(e) if matches!(e.retry(), quorate_postgres::Retry::Never) => {
+            match database.directory.spoil() {
+                Ok(()) => Outcome::Spoilt { why: e.to_string() },
+                Err(e) => failed("mark the data directory as unusable", &e),
+            }
+        }
         Err(e) => failed("rewind", &e),
     }
 }
 
 pub(crate) async fn install(database: &Database, timeline: TimelineId) -> Outcome {
-    match database.install(timeline).await {
+    match database.directory.install(timeline).await {
         Ok(()) => Outcome::Done,
         Err(e) => failed("install the restored data", &e),
     }

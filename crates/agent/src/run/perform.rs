@@ -253,7 +253,7 @@ async fn close_feed(node: &Arc<Node>, memory: &mut Memory) {
     if let Some(database) = &node.parts.database
         && memory.feed != Feed::Closed
     {
-        database.feed.close().await;
+        database.relays.feed.close().await;
     }
     memory.feed = Feed::Closed;
 }
@@ -280,7 +280,7 @@ fn follow(node: &Arc<Node>, memory: &mut Memory, from: NodeId, term: Term) {
         dialled: Mutex::new(std::mem::take(&mut memory.dialled).remove(&from)),
     };
     node.following.forget_feed();
-    database.feed.set_target(Some(match is_source {
+    database.relays.feed.set_target(Some(match is_source {
         true => Arc::new(FromSource { node: Arc::clone(node), local: target }),
         false => Arc::new(target),
     }));
@@ -429,7 +429,7 @@ fn spawn_job(
 /// Saves diverged WAL before it is removed. If that fails, such as on a full disk, the node rejoins
 /// without.
 async fn keep_tail(database: &Database, term: Term, fork: Lsn) {
-    match database.keep_tail(term, fork).await {
+    match database.wal.keep_tail(term, fork).await {
         Ok(path) => tracing::info!(%fork, path = %path.display(), "saved the diverged WAL"),
         Err(e) => tracing::warn!(%fork, error = %e, "cannot save the diverged WAL"),
     }
@@ -447,7 +447,7 @@ pub(crate) fn failed(what: &'static str, error: &quorate_postgres::Error) -> Out
 
 /// The settings for a start: every server starts as a standby.
 pub(crate) fn as_standby(node: &Node, database: &Database) -> Settings {
-    database.settings(&node.parts.consensus.state(), node.parts.me, Part::Standby)
+    database.config.settings(&node.parts.consensus.state(), node.parts.me, Part::Standby)
 }
 
 async fn bootstrap(node: &Node, database: &Database) -> Outcome {
@@ -480,13 +480,13 @@ async fn promote(
     from: Option<TimelineId>,
 ) -> Outcome {
     let state = node.parts.consensus.state();
-    let settings = database.settings(&state, node.parts.me, Part::Writer);
+    let settings = database.config.settings(&state, node.parts.me, Part::Writer);
     // A lower setting needs a restart, which would prolong a failover.
     let anew = match from.filter(|_| state.authority.planned) {
-        Some(from) if database.lowers(&settings).await.unwrap_or(false) => Some(from),
+        Some(from) if database.config.lowers(&settings).await.unwrap_or(false) => Some(from),
         Some(_) | None => None,
     };
-    let is_mute = database.data() == Data::Mute;
+    let is_mute = database.directory.data() == Data::Mute;
     let replayed = if is_mute { Ok(()) } else { database.replay_tail(term).await };
     let mut winner = Winner::new(node, database, &state);
     let (anchor, held) = winner.needs_restart().await.unzip();
@@ -522,7 +522,7 @@ async fn promote(
 
 /// Connects the socket for `pg_basebackup` and `pg_rewind` to the writer.
 pub fn connect_copies(node: &Node, database: &Database, writer: (NodeId, Term)) {
-    database.copy.set_target(Some(writer_target(node, writer)));
+    database.relays.copy.set_target(Some(writer_target(node, writer)));
 }
 
 /// The way to the writer's server, or to that of the cluster that leads.
@@ -533,5 +533,5 @@ pub(crate) fn writer_target(node: &Node, (writer, term): (NodeId, Term)) -> Arc<
 
 /// The data directory after a job.
 pub fn data_of(node: &Node) -> Data {
-    node.parts.database.as_ref().map_or(Data::Missing, |d| d.data())
+    node.parts.database.as_ref().map_or(Data::Missing, |d| d.directory.data())
 }

@@ -11,7 +11,7 @@ use crate::node::Node;
 /// Runs until the process ends.
 pub(crate) async fn run(node: Arc<Node>) {
     let Some(database) = &node.parts.database else { return };
-    let mut facts = database.facts();
+    let mut facts = database.probes.facts();
     while facts.changed().await.is_ok() {
         let waits = facts.borrow().probe.as_ref().is_some_and(|it| it.replay.is_in_conflict());
         if !waits || !is_needed(&node) {

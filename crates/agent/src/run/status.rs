@@ -35,7 +35,7 @@ pub(super) fn publish(node: &Arc<Node>, memory: &Memory, state: &State, decision
         progress: (memory.progress.clone())
             .or_else(|| node.draining.progress())
             .or_else(|| memory.reign.as_ref()?.progress())
-            .or_else(|| database?.recovery_progress())
+            .or_else(|| database?.probes.recovery_progress())
             .or_else(|| memory.trouble.clone()),
         report: memory.report.as_ref().map(Report::trimmed),
         surrender: memory.surrender.clone(),
@@ -71,7 +71,7 @@ pub(super) fn publish(node: &Arc<Node>, memory: &Memory, state: &State, decision
         age_ms: 0,
     };
     if let (Some(source), Some(database)) = (state.lead.source(), database) {
-        node.following.correct(&mut status, source, database.streams());
+        node.following.correct(&mut status, source, database.probes.streams());
     }
     #[cfg(feature = "sabotage")]
     crate::shared::sabotage::distort(&mut status);
@@ -85,7 +85,7 @@ pub(super) fn publish(node: &Arc<Node>, memory: &Memory, state: &State, decision
 
 /// Replaces `Following` with `Detached` while no WAL tunnel is open.
 fn attached(node: &Node, memory: &Memory, doing: Doing) -> Doing {
-    let live = node.parts.database.as_ref().is_some_and(|d| *d.feed.live().borrow() > 0);
+    let live = node.parts.database.as_ref().is_some_and(|d| *d.relays.feed.live().borrow() > 0);
     match (doing, memory.feed) {
         (Doing::Following, Feed::Open { .. }) if !live => Doing::Detached,
         (doing, _) => doing,
@@ -116,7 +116,7 @@ fn writer_status(node: &Node, reign: &Reign) -> WriterStatus {
         replay: reign.pacing.report(),
         drained: reign.own.drained,
         slots: node.slots.summary(reign.own.term),
-        writing: database.and_then(|d| d.facts().borrow().probe.as_ref()?.writing),
+        writing: database.and_then(|d| d.probes.facts().borrow().probe.as_ref()?.writing),
         archived: node.backups.archived(reign.own.term, snapshot.quorum),
         coverage: node.backups.coverage(),
         folder: crate::features::backup::folder_status(node, reign.own.term),

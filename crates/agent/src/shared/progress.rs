@@ -36,5 +36,5 @@ impl Progress {
 
 /// An error of the local server's programs, as one of a copy.
 pub fn failed(error: quorate_postgres::Error) -> quorate_sql::Error {
-    quorate_sql::Error::Refused(crate::features::backup::restore::causes(&error))
+    quorate_sql::Error::Refused(super::causes::causes(&error))
 }

@@ -106,7 +106,7 @@ impl Reign {
         }
         let aggregator = Arc::clone(&parts.aggregator);
         let standby = VirtualStandby::new(database.options.socket(), ROLE, Arc::clone(&aggregator));
-        let commits = database.segment_bytes().map(|segment_bytes| {
+        let commits = database.wal.segment_bytes().map(|segment_bytes| {
             let lease = (Arc::clone(&parts.gate), clock::now as _);
             Commits::new(term, (promoted.fork_lsn, segment_bytes), aggregator, lease)
         });
@@ -278,7 +278,8 @@ fn reason_to_resign(node: &Node) -> Option<SurrenderReason> {
         return Some(SurrenderReason::Disk);
     }
     let has_sound_standby = || node.with_view(|cluster| cluster.has_sound_standby(cluster.me));
-    (database.silence().is_too_long() && has_sound_standby()).then_some(SurrenderReason::Hang)
+    (database.probes.silence().is_too_long() && has_sound_standby())
+        .then_some(SurrenderReason::Hang)
 }
 
 /// Whether some standby's disk answers quickly: otherwise handing over would gain nothing.

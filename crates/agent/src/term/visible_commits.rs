@@ -12,7 +12,7 @@ use quorate_postgres::{Error, Lifeline};
 use quorate_replication::{BoxFuture, CommitWatch, Level, Rounds, Verdict};
 use tokio::time::sleep;
 
-use crate::database::Database;
+use crate::database::{Database, QuorumWaits};
 use crate::node::Node;
 use crate::shared::limits::{LOG_LEVELS_EVERY, WAL_END_RETRY};
 
@@ -42,7 +42,8 @@ impl VisibleCommits {
     }
 
     fn are_held(&self, ended_waits: u64) -> bool {
-        let are_held = ended_waits <= self.database.ended_waits_held.load(Ordering::SeqCst);
+        let are_held =
+            ended_waits <= self.database.quorum_waits.ended_waits_held.load(Ordering::SeqCst);
         #[cfg(feature = "sabotage")]
         let are_held = are_held || crate::shared::sabotage::is("ended-wait");
         are_held
@@ -66,7 +67,8 @@ impl CommitWatch for VisibleCommits {
                 return true;
             }
             // PostgreSQL flushes a commit before it waits for standbys.
-            let Database { admin, flushed_ends, ended_waits_held, .. } = &*self.database;
+            let admin = &self.database.admin;
+            let QuorumWaits { flushed_ends, ended_waits_held, .. } = &self.database.quorum_waits;
             let is_held =
                 quorum_holds(&self.node, flushed_ends, || admin.current_flush_lsn()).await;
             if is_held {
@@ -81,7 +83,7 @@ impl CommitWatch for VisibleCommits {
 /// False if the term ends first.
 pub async fn replicate_wal(node: &Node) -> bool {
     let Some(database) = &node.parts.database else { return false };
-    quorum_holds(node, &database.inserted_ends, || database.admin.flush_wal()).await
+    quorum_holds(node, &database.quorum_waits.inserted_ends, || database.admin.flush_wal()).await
 }
 
 async fn quorum_holds<F>(

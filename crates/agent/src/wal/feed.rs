@@ -169,7 +169,7 @@ impl Target for Follow {
     fn asked(&self, timeline: TimelineId, from: Lsn) -> BoxFuture<'_, io::Result<()>> {
         self.report_unknown(timeline);
         Box::pin(async move {
-            let begun = self.database.begin_timeline(timeline, from).await;
+            let begun = self.database.wal.begin_timeline(timeline, from).await;
             begun.map_err(|error| {
                 tracing::warn!(%error, %timeline, "cannot begin a new timeline's WAL segment");
                 io::Error::other(error)
@@ -181,12 +181,12 @@ impl Target for Follow {
 impl Follow {
     /// The end of the local WAL. For incomplete data, also where the WAL begins that it needs.
     pub(crate) async fn own_end(&self) -> io::Result<(Report, Option<Lsn>)> {
-        let incomplete = self.database.is_incomplete();
+        let incomplete = self.database.directory.is_incomplete();
         let end = self.database.lineage(self.term).await.map_err(io::Error::other)?;
         let end =
             end.ok_or_else(|| io::Error::other("this node does not know the end of the WAL yet"))?;
         let needs = match incomplete {
-            true => Some(self.database.asks_from(&end).await.map_err(io::Error::other)?),
+            true => Some(self.database.wal.asks_from(&end).await.map_err(io::Error::other)?),
             false => None,
         };
         Ok((end, needs))
@@ -201,7 +201,7 @@ impl Follow {
     ) -> io::Result<()> {
         if let Answer::Welcome { seam: Some(seam), .. } | Answer::Diverged { seam: Some(seam), .. } =
             &answer
-            && self.database.differs_at(own, seam).await
+            && self.database.wal.differs_at(own, seam).await
         {
             let _ = self.news.send(FeedNews::Differs { term: self.term, end: seam.end }).await;
             return Err(io::Error::other("local WAL has other bytes than the writer's WAL"));
@@ -212,7 +212,7 @@ impl Follow {
                 if !incomplete {
                     self.database.admit(self.term, own.lsn);
                 }
-                self.database.discard_unlogged().await;
+                self.database.directory.discard_unlogged().await;
                 Ok(())
             }
             Answer::Diverged { fork, .. } => {
@@ -240,9 +240,9 @@ impl Follow {
             return None;
         }
         // A server with incomplete data does not tell what it has replayed.
-        let database = Some(&self.database).filter(|it| !it.is_incomplete())?;
+        let database = Some(&self.database).filter(|it| !it.directory.is_incomplete())?;
         let replayed = database.admin.probe().await.ok()?.replayed?;
-        let (options, bytes) = (database.options.clone(), database.segment_bytes()?);
+        let (options, bytes) = (database.options.clone(), database.wal.segment_bytes()?);
         let read =
             move || quorate_postgres::stream_start(&options, (timeline, from), replayed, bytes);
         tokio::task::spawn_blocking(read).await.ok()
@@ -423,7 +423,7 @@ impl Memory {
         let Some(database) = &node.parts.database else { return };
         let starts = self.job.as_ref().is_some_and(|r| r.job == Job::Start);
         let nobody = authority.phase == Phase::Electing || authority.writer == Some(node.parts.me);
-        let silent = database.feed.holds() && database.fact() == Server::Starting;
+        let silent = database.relays.feed.holds() && database.probes.fact() == Server::Starting;
         let asks = starts && self.data == Data::Ready && (nobody || open) && silent;
         let now = clock::now();
         self.start_asks = asks.then(|| self.start_asks.unwrap_or(now));
@@ -431,7 +431,7 @@ impl Memory {
             return;
         }
         self.start_asks = None;
-        if let Err(e) = database.lacks_log() {
+        if let Err(e) = database.directory.lacks_log() {
             tracing::error!(error = %e, "cannot mark the data directory as incomplete");
             return;
         }
@@ -445,7 +445,7 @@ impl Memory {
     /// Stops asking the writer for WAL: its answer stays the same until the local WAL changes.
     fn stop_asking(&mut self, node: &Node) {
         if let Some(database) = &node.parts.database {
-            database.feed.set_target(None);
+            database.relays.feed.set_target(None);
         }
         // A starting server would wait for ever.
         if self.data.needs_log()

@@ -22,7 +22,7 @@ use crate::wal::feed::{Answer, Follow, Hello, greet};
 /// The writer's part. Runs until it is dropped, at the end of the term.
 pub(crate) async fn read_early_wal(node: Arc<Node>, term: Term, promoted: Promoted) {
     let Some(database) = &node.parts.database else { return };
-    let Some(segment_bytes) = database.segment_bytes() else { return };
+    let Some(segment_bytes) = database.wal.segment_bytes() else { return };
     let options = Arc::clone(&database.options);
     let open = move |at| quorate_postgres::open_segment(&options, promoted.tli, at, segment_bytes);
     let reader = EarlyReader {
@@ -89,7 +89,7 @@ pub(crate) async fn receive_early_wal(follow: &Follow) -> Infallible {
 
 async fn receive_once(follow: &Follow) {
     let received = async {
-        let tail = follow.database.open_tail().await;
+        let tail = follow.database.wal.open_tail().await;
         let tail = tail.map_err(|error| TailError::Store(io::Error::other(error)))?;
         match greet(&follow.links, follow.from, &Hello::Tail { term: follow.term }).await? {
             (Answer::NotServing { because }, _) => Err(io::Error::other(because).into()),

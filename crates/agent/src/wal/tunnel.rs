@@ -149,8 +149,8 @@ async fn admit_below(node: &Node, term: Term, end: &Report) -> Result<Option<Sea
         }
         sleep(CASCADE_LOOK).await;
     };
-    match database.has_log(end.lsn, own.timeline, &own.forks) {
-        true => Ok(database.seam_to_send((own.timeline, &own.forks), end.lsn).await),
+    match database.wal.has_log(end.lsn, own.timeline, &own.forks) {
+        true => Ok(database.wal.seam_to_send((own.timeline, &own.forks), end.lsn).await),
         false => Err(format!("{me} no longer has the WAL from {} on", end.lsn)),
     }
 }
@@ -188,7 +188,7 @@ pub(crate) async fn judge(
     };
     let seam = async |end| {
         let history = (reign.lineage.timeline, &reign.lineage.forks[..]);
-        node.parts.database.as_ref()?.seam_to_send(history, end).await
+        node.parts.database.as_ref()?.wal.seam_to_send(history, end).await
     };
     match end {
         None => (Answer::welcome(Vec::new()), Some((reign, Lsn(0)))),
@@ -197,7 +197,7 @@ pub(crate) async fn judge(
                 let from = needs.map_or(end.lsn, |needs| needs.min(end.lsn));
                 let Lineage { timeline, forks, .. } = &reign.lineage;
                 let database = node.parts.database.as_ref();
-                if !database.is_some_and(|d| d.has_log(from, *timeline, forks)) {
+                if !database.is_some_and(|d| d.wal.has_log(from, *timeline, forks)) {
                     tracing::warn!(
                         %peer, %from,
                         "a standby needs WAL that is gone, and must copy the data directory"

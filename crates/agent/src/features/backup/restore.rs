@@ -13,6 +13,7 @@ use quorate_postgres::{Past, SHARED_PRELOAD, ServerOptions, interrupted_restore}
 
 use super::resume::Begin;
 use super::{Failure, apart};
+use crate::shared::causes::causes;
 
 /// The source and the destination of a restore.
 #[derive(Debug)]
@@ -210,9 +211,4 @@ impl Restore {
 /// An error of the server, with its causes and what to do.
 pub(super) fn explain(error: quorate_postgres::Error) -> String {
     format!("{}. {}", causes(&error), error.hint())
-}
-
-pub(crate) fn causes(error: &dyn std::error::Error) -> String {
-    let all = std::iter::successors(Some(error), |error| error.source());
-    all.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

@@ -80,7 +80,7 @@ impl<'a> Seed<'a> {
             system_id: state.system_id,
             timeline: state.authority.reign().map(|reign| reign.timeline),
             major: options.install.major(),
-            rebuilt: (database.data() != Data::Missing).then_some(me),
+            rebuilt: (database.directory.data() != Data::Missing).then_some(me),
             kept_bytes: state.document().disk.keep_bytes.unwrap_or(disk.total / LOG_KEPT_SHARE),
         };
         let (backup, end) = choose_seed(&listing, &view)?;
@@ -100,7 +100,7 @@ impl<'a> Seed<'a> {
     /// Why the node must copy the writer.
     pub(crate) async fn install(&self, settings: &Settings) -> Result<(), String> {
         let options = &self.database.options;
-        self.database.before_copy().await.map_err(explain)?;
+        self.database.directory.before_copy().await.map_err(explain)?;
         (self.report)("waiting for the writer's checkpoint".to_owned());
         let floor = checkpoint_end(&copy_dir(options)).await.map_err(explain)?;
         let fill = |data| async move {
@@ -110,7 +110,7 @@ impl<'a> Seed<'a> {
             }
         };
         clone_by(options, settings, fill).await.map_err(explain)??;
-        self.database.after_copy().map_err(explain)
+        self.database.directory.after_copy().map_err(explain)
     }
 
     async fn fill(&self, data: PathBuf, floor: Lsn) -> Result<(), String> {

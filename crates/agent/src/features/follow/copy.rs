@@ -67,19 +67,19 @@ pub(crate) async fn clone(
         Source::Server { .. } => {
             let login = Login::of(source)?;
             let host = foreign::best(&login, node.parts.consensus.state().system_id).await?.host;
-            database.copy.set_target(Some(Arc::new(foreign::Copy { login, host })));
-            database.before_copy().await.map_err(explain)?;
+            database.relays.copy.set_target(Some(Arc::new(foreign::Copy { login, host })));
+            database.directory.before_copy().await.map_err(explain)?;
             clone_foreign(options, settings, &copy_dir(options), progress)
                 .await
                 .map_err(explain)?;
         }
         Source::Archive(folder) => {
-            database.before_copy().await.map_err(explain)?;
+            database.directory.before_copy().await.map_err(explain)?;
             let fill = |data| archive::unpack(node, folder, (options, data), progress);
             clone_by(options, settings, fill).await.map_err(explain)??;
         }
     }
-    database.after_copy().map_err(explain)
+    database.directory.after_copy().map_err(explain)
 }
 
 /// What this node has now.
@@ -92,7 +92,8 @@ pub async fn own_copy(node: &Node) -> Result<Copy, String> {
     let database = node.parts.database.as_ref().ok_or("a witness has no data")?;
     let probe = database.admin.probe().await.map_err(words)?;
     let replayed = probe.replayed.filter(|_| probe.in_recovery && !state.lead.leads());
-    let (end, bytes) = replayed.zip(database.segment_bytes()).ok_or("this node does not follow")?;
+    let (end, bytes) =
+        replayed.zip(database.wal.segment_bytes()).ok_or("this node does not follow")?;
     let options = Arc::clone(&database.options);
     let at =
         tokio::task::spawn_blocking(move || quorate_postgres::position_at(&options, end, bytes));

@@ -28,6 +28,7 @@ use super::lock;
 use crate::database::Database;
 use crate::node::Node;
 use crate::run::perform::writer_target;
+use crate::shared::causes::describe;
 
 /// How often the writer saves, and a standby follows. After a failover, consumers receive the changes
 /// since the last save again.
@@ -127,7 +128,7 @@ pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
     loop {
         let next = quorate_tasks::tick(EVERY);
         let state = node.parts.consensus.state();
-        let (term, server) = (state.authority.term, database.fact());
+        let (term, server) = (state.authority.term, database.probes.fact());
         let is_used = !state.document().slots.is_empty() || exists(&database.options).await;
         let work = async {
             let local = match session.take() {
@@ -152,7 +153,7 @@ pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
                 }
                 Server::Down | Server::Starting | Server::Hung => false,
             };
-            is_used && fits && state.authority.term == term && database.fact() == server
+            is_used && fits && state.authority.term == term && database.probes.fact() == server
         };
         let done = only_while(is_wanted, Box::pin(work)).await;
         if let Some(Err(error)) = &done {
@@ -188,17 +189,10 @@ async fn only_while<T>(holds: impl Fn() -> bool, work: impl Future<Output = T>) 
 /// Logs in to the writer's server, or to that of the cluster that leads. Ends the last such session.
 async fn reach_writer(node: &Node, database: &Database, state: &State) -> Result<Session, Error> {
     let writer = state.authority.writer.unwrap_or(node.parts.me);
-    let relay = &database.anchor_relay;
+    let relay = &database.relays.anchor;
     relay.set_target(Some(writer_target(node, (writer, state.authority.term))));
     let login = Session::remote(relay.path().parent().unwrap_or(relay.path()));
     let after = node.slowness().stretch(CONNECT_WAIT);
     let late = Error::Timeout { what: "the login to the writer", after };
     timeout(after, Box::pin(login)).await.unwrap_or(Err(late))
-}
-
-/// An error with its innermost cause, in one line.
-fn describe(error: &Error) -> String {
-    let causes = std::iter::successors(std::error::Error::source(error), |it| it.source());
-    let cause = causes.last().map(|cause| format!(": {cause}")).unwrap_or_default();
-    format!("{error}{}", cause.lines().next().unwrap_or_default())
 }

@@ -23,7 +23,7 @@ impl Way {
     /// latest WAL, as PostgreSQL asks for more only after it has replayed all that it has.
     pub(crate) fn lead(&mut self, node: &Node, database: &Database) {
         let pid = match *database.server.status().borrow() {
-            Status::Running { pid } if database.fact() == Server::Standby => pid,
+            Status::Running { pid } if database.probes.fact() == Server::Standby => pid,
             Status::Running { .. } | Status::NotRunning { .. } => return,
         };
         let (state, me) = (node.parts.consensus.state(), node.parts.me);
@@ -35,7 +35,7 @@ impl Way {
         }
         match wanted {
             Some((writer, term, _)) => connect_copies(node, database, (writer, term)),
-            None => database.copy.set_target(None),
+            None => database.relays.copy.set_target(None),
         }
     }
 }

@@ -26,7 +26,7 @@ const MEGABYTE: u64 = 1024 * 1024;
 /// Runs until the process ends.
 pub(crate) async fn run(node: Arc<Node>) {
     let Some(database) = node.parts.database.clone() else { return };
-    let mut keeper = Keeper::new(u64::from(database.kept_log()) * MEGABYTE);
+    let mut keeper = Keeper::new(u64::from(database.config.kept_log()) * MEGABYTE);
     let mut released = false;
     let mut archive_seen = None;
     let mut written = None;
@@ -34,7 +34,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut version = None;
     loop {
         tokio::time::sleep(SLOTS_EVERY).await;
-        let writes = match database.fact() {
+        let writes = match database.probes.fact() {
             ServerFact::Writer(timeline) => Some(timeline),
             ServerFact::Standby => None,
             ServerFact::Down | ServerFact::Starting | ServerFact::Hung => continue,
@@ -48,7 +48,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             continue;
         }
         if std::mem::replace(&mut version, authority.version) != authority.version {
-            keeper = Keeper::new(u64::from(database.kept_log()) * MEGABYTE);
+            keeper = Keeper::new(u64::from(database.config.kept_log()) * MEGABYTE);
         }
         way.lead(&node, &database);
         if std::mem::take(&mut released) {
@@ -62,7 +62,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             archive_seen = Some(now);
             match database.admin.archive().await {
                 Ok(archive) => {
-                    database.set_archive(archive);
+                    database.probes.set_archive(archive);
                     if let (Some(_), Some(timeline)) = (archive, writes) {
                         archive_skipped(&database, timeline).await;
                     }
@@ -107,14 +107,14 @@ async fn keep(node: &Node, database: &Arc<Database>, keeper: &mut Keeper) -> boo
         for_slots.map(|from| server.flushed.bytes_since(from).next_multiple_of(margin) + margin);
     let megabytes =
         u32::try_from(bounds.keep.max(for_slots.unwrap_or(0)) / MEGABYTE).unwrap_or(u32::MAX);
-    let short = bounds.checkpoint.is_some() && megabytes < database.kept_log();
+    let short = bounds.checkpoint.is_some() && megabytes < database.config.kept_log();
     let document = state.document();
     let replay_rate = node.replay_report().and_then(|report| report.lasting_rate);
     // In a thread of its own: a stuck disk blocks this loop only.
     let _ = tokio::task::spawn_blocking(move || {
-        shared.keep_log(megabytes);
-        shared.bound_crash_replay(&document, replay_rate);
-        shared.change_settings(|settings| {
+        shared.config.keep_log(megabytes);
+        shared.config.bound_crash_replay(&document, replay_rate);
+        shared.config.change_settings(|settings| {
             spare(&mut settings.parameters, &document.postgresql, &bounds, disk.level);
         });
     })

@@ -14,11 +14,12 @@ use quorate_postgres::Error;
 use quorate_postgres::anchor::{Backlog, Facts, Session, lay, on_disk};
 use tokio::time::timeout;
 
-use super::{EVERY, carried_names, describe, elected, only_while, reach_writer, writer};
+use super::{EVERY, carried_names, elected, only_while, reach_writer, writer};
 use crate::database::Database;
 use crate::features::slots::carriers::heard;
 use crate::features::slots::lock;
 use crate::node::Node;
+use crate::shared::causes::describe;
 
 /// How long fetching WAL may delay a start, or a report of its progress. The loop fetches the rest.
 const FETCH_TIME: Duration = Duration::from_secs(5);

@@ -15,10 +15,11 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::standby::Means;
-use super::{carried_names, describe, only_while};
+use super::{carried_names, only_while};
 use crate::database::Database;
 use crate::features::slots::{lock, unjudged};
 use crate::node::Node;
+use crate::shared::causes::describe;
 use crate::shared::limits::{POSITION_POLL, PROMOTE_WAIT};
 
 /// How long a promotion waits to read the record, and to sign it. A lost writer may have left a
@@ -40,33 +41,6 @@ pub(crate) struct Winner {
     /// The slots that this node still has, because it was the last writer too.
     stayed: BTreeSet<String>,
     session: Option<Session>,
-}
-
-impl Database {
-    /// Gives the stopped server of a winner the anchor of a record.
-    pub(crate) async fn lay_anchor(&self, record: Option<&Record>) {
-        if let Some(record) = record
-            && let Err(error) = lay(&self.options, record).await
-        {
-            tracing::warn!(error = describe(&error), "promoting without the anchor slot");
-        }
-    }
-
-    /// Waits for the replay of all WAL, as the promotion would. Returns its end.
-    async fn replay_received(&self) -> Result<Lsn, Error> {
-        let mut patience = Patience::new(&self.options, "the replay of all WAL", PROMOTE_WAIT);
-        loop {
-            let probe = self.admin.probe().await?;
-            if let Some(end) = probe.replayed.filter(|_| probe.has_replayed_all()) {
-                return Ok(end);
-            }
-            if probe.is_paused() {
-                self.admin.pause_replay(false).await?;
-            }
-            patience.check().await?;
-            sleep(POSITION_POLL).await;
-        }
-    }
 }
 
 impl Winner {
@@ -101,7 +75,7 @@ impl Winner {
         // An older anchor serves too, if the server does not answer.
         let mut record = lock(&self.node.anchor.found).record.clone();
         let (mut end, mut in_memory) = (None, None);
-        if database.data() != Data::Mute {
+        if database.directory.data() != Data::Mute {
             // Replay may bring a newer record, or invalidate the anchor.
             end = Some(database.replay_received().await?);
             let read = async {
@@ -116,7 +90,7 @@ impl Winner {
             }
         }
         let Some(record) = record else { return Ok(None) };
-        let backlog = match end.zip(database.segment_bytes()) {
+        let backlog = match end.zip(database.wal.segment_bytes()) {
             Some((end, size)) => Backlog::up_to(&database.options, (None, end), size).await?,
             None => Backlog::of_stopped(&database.options).await?,
         };

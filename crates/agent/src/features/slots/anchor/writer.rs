@@ -13,10 +13,11 @@ use quorate_postgres::Error;
 use quorate_postgres::anchor::{SavePlan, Saved, Session};
 use tokio::time::timeout;
 
-use super::{EVERY, carried_names, describe, reach_writer};
+use super::{EVERY, carried_names, reach_writer};
 use crate::database::Database;
 use crate::features::slots::{lock, unjudged};
 use crate::node::Node;
+use crate::shared::causes::describe;
 
 /// The longest pause between two records while nobody writes. It doubles up to this.
 const QUIET_PAUSE_MAX: Duration = Duration::from_secs(3600);

@@ -2,11 +2,11 @@
 
 use quorate_postgres::{Error, read_control_data, unlogged_files};
 
-use super::Database;
+use super::DataDirectory;
 
-impl Database {
+impl DataDirectory {
     /// Before a start.
-    pub(super) async fn keep_unlogged(&self, control: &quorate_postgres::ControlData) {
+    pub(in crate::database) async fn keep_unlogged(&self, control: &quorate_postgres::ControlData) {
         // The other version's server has written the tables since this one stopped.
         if self.cluster.borrow().authority.is_switching_version() {
             return self.discard_unlogged().await;
@@ -15,14 +15,14 @@ impl Database {
     }
 
     /// Before a start that ends in a promotion.
-    pub(super) async fn keep_and_arm_unlogged(&self) -> Result<(), Error> {
+    pub(in crate::database) async fn keep_and_arm_unlogged(&self) -> Result<(), Error> {
         self.keep_unlogged(&read_control_data(&self.options).await?).await;
         self.arm_unlogged().await;
         Ok(())
     }
 
     /// Before a promotion.
-    pub(super) async fn arm_unlogged(&self) {
+    pub(in crate::database) async fn arm_unlogged(&self) {
         log(Box::pin(unlogged_files::arm(&self.options)).await);
     }
 

@@ -2,13 +2,18 @@
 //! show.
 
 use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 
 use quorate_core::TimelineId;
 use quorate_core::node::Data;
-use quorate_postgres::{Directory, Error, Mode, Status, replacement};
+use quorate_core::state::State;
+use quorate_postgres::{Directory, Error, Mode, Server, ServerOptions, Status, replacement, spare};
+use tokio::sync::watch;
 
-use super::Database;
 use crate::shared::durable_file;
+
+mod origin;
+mod unlogged;
 
 /// Marks data that a rewind or a rebuild left in pieces.
 pub(super) const SPOILT: &str = "spoilt";
@@ -25,7 +30,24 @@ pub(super) const FED: &[u8] = b"its server is fed\n";
 /// ([`Data::Mute`]).
 pub(super) const MUTE: &[u8] = b"its server does not answer\n";
 
-impl Database {
+/// The server's data directory: whose data it holds, and whether that is complete.
+pub struct DataDirectory {
+    options: Arc<ServerOptions>,
+    server: Arc<Server>,
+    cluster: watch::Receiver<Arc<State>>,
+    /// Describes the data if it belongs to another cluster.
+    foreign: OnceLock<String>,
+}
+
+impl DataDirectory {
+    pub(super) fn new(
+        options: Arc<ServerOptions>,
+        server: Arc<Server>,
+        cluster: watch::Receiver<Arc<State>>,
+    ) -> Self {
+        Self { options, server, cluster, foreign: OnceLock::new() }
+    }
+
     /// The state of the data directory.
     pub fn data(&self) -> Data {
         if let Err(e) = self.may_be_replaced() {
@@ -49,6 +71,18 @@ impl Database {
             Ok(Directory::Present) => Data::Ready,
             Err(e) => Data::Refused(format!("{e}. {}", e.hint())),
         }
+    }
+
+    /// Whether the cluster has switched to a version that this node does not use yet.
+    pub fn is_other_version(&self) -> bool {
+        let version = self.cluster.borrow().authority.version;
+        version.is_some_and(|version| spare::is_other_version(&self.options, version.major))
+    }
+
+    /// Marks the data as incomplete: its server needs WAL from a writer before it accepts
+    /// connections.
+    pub fn lacks_log(&self) -> Result<(), Error> {
+        self.put_mark_that_says(REWOUND, ASKS)
     }
 
     /// Stops the server, and puts the database that was restored to this timeline in its place.

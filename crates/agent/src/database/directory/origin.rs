@@ -4,12 +4,12 @@ use quorate_core::TimelineId;
 use quorate_core::state::State;
 use quorate_postgres::{ControlData, Error};
 
-use super::Database;
+use super::DataDirectory;
 
-impl Database {
+impl DataDirectory {
     /// Refuses data of another cluster, now and later. While the cluster's database is not known,
     /// each start checks again.
-    pub(super) fn refuse_foreign(&self, control: &ControlData) -> Result<(), Error> {
+    pub(in crate::database) fn refuse_foreign(&self, control: &ControlData) -> Result<(), Error> {
         let state = self.cluster.borrow().clone();
         if self.is_other_version() {
             return Err(Error::NotRunning(
@@ -25,7 +25,7 @@ impl Database {
     }
 
     /// Refuses to replace data of somebody else: it may be the only copy.
-    pub(super) fn may_be_replaced(&self) -> Result<(), Error> {
+    pub(in crate::database) fn may_be_replaced(&self) -> Result<(), Error> {
         if let Some(what) = self.foreign.get() {
             let path = self.options.data_dir.clone();
             return Err(Error::Foreign { path, what: what.clone() });

@@ -1,16 +1,62 @@
 //! The files of the server's WAL.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use quorate_core::report::Report;
+use quorate_core::state::State;
 use quorate_core::{Lsn, Term, TimelineId};
-use quorate_postgres::Error;
+use quorate_postgres::{Error, ServerOptions};
+use tokio::sync::watch;
 
-use super::Database;
 use crate::shared::limits::{KEPT_TAIL_BYTES_MAX, KEPT_TAILS_MAX};
 
-impl Database {
+/// The server's `pg_wal`, and the tail beside it.
+pub struct WalFiles {
+    pub(super) options: Arc<ServerOptions>,
+    pub(super) cluster: watch::Receiver<Arc<State>>,
+    /// Locked while the tail is written or read.
+    pub(super) tail_turn: Arc<tokio::sync::Mutex<()>>,
+    segment_bytes: OnceLock<u64>,
+}
+
+impl WalFiles {
+    pub(super) fn new(options: Arc<ServerOptions>, cluster: watch::Receiver<Arc<State>>) -> Self {
+        Self { options, cluster, tail_turn: Arc::default(), segment_bytes: OnceLock::new() }
+    }
+
+    /// Remembers the size of the segments at the server's first start.
+    pub(super) fn note_segment_bytes(&self, bytes: u64) {
+        let _ = self.segment_bytes.set(bytes);
+    }
+
+    /// The size of the server's WAL segments, once it has been started.
+    pub fn segment_bytes(&self) -> Option<u64> {
+        self.segment_bytes.get().copied()
+    }
+
+    /// Where the WAL of incomplete data ends, from its control file. Rewound data is on the
+    /// writer's history up to the position that the rewind recorded. A server that was stopped
+    /// because it needed more WAL had replayed all of its own.
+    pub(super) async fn incomplete_end(&self, term: Term) -> Result<Report, Error> {
+        let control = quorate_postgres::read_control_data(&self.options).await?;
+        let (timeline, lsn) = match control.min_recovery_timeline {
+            TimelineId(0) => (control.timeline, control.redo),
+            timeline => (timeline, control.min_recovery_end),
+        };
+        let forks = quorate_postgres::history(&self.options, timeline)?;
+        Ok(Report { term, timeline, lsn, forks })
+    }
+
+    /// Where the WAL of a stopped server ends. `None` if its data needs more WAL than that.
+    pub(super) async fn mute_end(&self) -> Result<Option<(TimelineId, Lsn)>, Error> {
+        let control = quorate_postgres::read_control_data(&self.options).await?;
+        if control.copy_begun > Lsn(0) {
+            return Ok(None);
+        }
+        quorate_postgres::log_end(&self.options, &control).await
+    }
+
     /// Whether this server can send the WAL of this history from `from` on. Returns true if that is
     /// unclear: PostgreSQL then reports missing WAL itself.
     pub fn has_log(&self, from: Lsn, timeline: TimelineId, forks: &[(TimelineId, Lsn)]) -> bool {

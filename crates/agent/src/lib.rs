@@ -9,13 +9,16 @@
 //! Invariants: `core` makes the decisions. A promise is on disk before the node reports anything
 //! about its term. The gate is closed before the node reports that it gives up its term.
 
+mod assembly;
 pub mod database;
 pub mod features;
+mod hooks;
 pub mod node;
 pub mod run;
 pub mod shared;
 pub mod term;
 pub mod wal;
 
+pub use assembly::Agent;
 pub use database::Database;
 pub use node::{Node, Order, Parts};

@@ -1,41 +1,34 @@
-//! The state and services that a node's tasks share.
+//! The handles that a node's tasks share, and the ways to run work on the writer or for each record.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use quorate_api::status::{ClusterStatus, Member};
 use quorate_consensus::Consensus;
-use quorate_core::candidates::candidates;
 use quorate_core::combinations::{self, Checked, Operation};
 use quorate_core::coordinator::ClusterView;
-use quorate_core::findings::{Knowledge, findings};
-use quorate_core::forecast::forecast;
+use quorate_core::replay::ReplayReport;
 use quorate_core::slowness::Slowness;
 use quorate_core::state::{Change, Command, NodeKind, State, WallMillis};
-use quorate_core::status::{NodeStatus, WriterStatus};
-use quorate_core::{Answer, Because, NodeId, Term, compatibility, observed};
+use quorate_core::status::NodeStatus;
+use quorate_core::{Answer, Because, NodeId, Term};
 use quorate_link::{Heartbeats, Links, clock};
+use quorate_postgres::Settings;
 use quorate_replication::{Aggregator, Gate};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-use crate::database::Database;
-use crate::features::alerts::no_leader::NoMajorityAlert;
-use crate::features::alerts::{Host, Pending};
-use crate::features::backup::Backups;
-use crate::features::follow::Following;
-use crate::features::lag::Lags;
-use crate::features::regions::Regions;
-use crate::features::slots::Slots;
-use crate::features::slots::anchor::Anchor;
-use crate::features::validation::Turn;
+use crate::database::{Database, Part};
 use crate::shared::health::Health;
 use crate::shared::promise::PromiseFile;
-use crate::term::reign::Reigning;
 
+mod draining;
+mod older_releases;
 pub mod records;
+mod reigning;
 pub mod while_writer;
+
+pub use draining::Draining;
+pub use reigning::{Lineage, Reigning};
 
 /// The identity and services from which a [`Node`] is built.
 pub struct Parts {
@@ -80,7 +73,7 @@ pub enum Order {
     Rebuild(oneshot::Sender<Result<(), String>>),
 }
 
-/// A running node. Shared by its loop, its coordinator, its ports and its API.
+/// The handles that a node's loop, features, ports and API share. It has no feature's state.
 pub struct Node {
     /// The node's identity and services.
     pub parts: Parts,
@@ -93,61 +86,24 @@ pub struct Node {
     pub wake: Notify,
     /// Operators' commands, for the loop.
     pub orders: mpsc::Sender<Order>,
-    /// The replication lag of every standby.
-    pub lags: Lags,
-    /// The replication slots of the local server, and the disk that holds its WAL.
-    pub slots: Slots,
-    /// The list with which the writer warms its standbys.
-    pub buffers: crate::features::warm::Buffers,
-    /// Lets only one validation query run at a time.
-    pub validation: Turn,
-    /// Lets logical slots continue after a change of writer.
-    pub anchor: Anchor,
-    /// How far this node is with archiving WAL and with backups.
-    pub backups: Backups,
-    /// The exchange of changes with other regions.
-    pub regions: Regions,
-    /// What this node knows of the cluster that follows or leads.
-    pub following: Following,
     /// Its part in planned work.
-    pub draining: crate::term::drain::Draining,
-    /// Alerts that do not fire yet.
-    pub pending: Pending,
-    /// The alert `no-majority` of this node.
-    pub no_majority: NoMajorityAlert,
-    /// Facts about this host.
-    pub vitals: Host,
-    /// Whether this host has what the data needs.
-    pub fitness: crate::features::fitness::Checks,
-    /// The symptoms that other tasks than their own thread find.
-    pub symptoms: crate::features::symptoms::Reported,
+    pub draining: Draining,
+    slowness: Mutex<Slowness>,
     coordinator: Mutex<Because>,
 }
 
 impl Node {
-    /// Puts the parts together. The receiver belongs to [`crate::run::run`].
+    /// Puts the parts together. The receiver belongs to the node's loop.
     pub fn new(parts: Parts) -> (Arc<Self>, mpsc::Receiver<Order>) {
         let (orders, inbox) = mpsc::channel(crate::shared::limits::MESSAGES_MAX);
         let node = Self {
-            no_majority: NoMajorityAlert::read(parts.told.clone()),
             parts,
             reigning: watch::Sender::new(None),
             follows: watch::Sender::new(None),
             wake: Notify::new(),
             orders,
-            lags: Lags::default(),
-            slots: Slots::default(),
-            buffers: Default::default(),
-            validation: Turn::default(),
-            anchor: Anchor::default(),
-            backups: Backups::default(),
-            regions: Regions::default(),
-            following: Following::default(),
-            draining: Default::default(),
-            pending: Pending::default(),
-            vitals: Host::default(),
-            fitness: Default::default(),
-            symptoms: Default::default(),
+            draining: Draining::default(),
+            slowness: Mutex::default(),
             coordinator: Mutex::default(),
         };
         (Arc::new(node), inbox)
@@ -172,6 +128,21 @@ impl Node {
         match Box::pin(self.propose(change)).await.map_err(unknown)? {
             Answer::Done => Box::pin(self.parts.consensus.read()).await.map(drop).map_err(unknown),
             Answer::Refused { because } => Err(because),
+        }
+    }
+
+    /// Proposes a change of the replicated state. Returns whether it was recorded.
+    pub(crate) async fn record(&self, change: Change) -> bool {
+        match self.propose(change).await {
+            Ok(Answer::Done) => true,
+            Ok(Answer::Refused { because }) => {
+                tracing::debug!(because, "the cluster's state rejected a change");
+                false
+            }
+            Err(e) => {
+                tracing::debug!(error = %e, "cannot record a change");
+                false
+            }
         }
     }
 
@@ -205,25 +176,6 @@ impl Node {
         combinations::check(operation, database, &uses)
     }
 
-    /// Checks that every member can read a change.
-    ///
-    /// # Errors
-    /// Which node cannot, and what to do.
-    pub fn check_readers(&self, change: &Change) -> Result<(), String> {
-        let peers = self.parts.health.peers();
-        let state = self.parts.consensus.state();
-        let others = state.nodes.keys().filter(|name| **name != self.parts.me);
-        let heard = others.map(|name| (*name, peers.get(name).and_then(|p| p.status.as_ref())));
-        let Some(feature) = compatibility::needed(change, compatibility::FEATURES) else {
-            return Ok(());
-        };
-        let all_read_it = feature.format <= compatibility::in_use(&state);
-        // An operator accepts an unfit writer because the fit node is lost, so it cannot be asked.
-        let asks_silent = !all_read_it && !matches!(change, Change::AllowUnfit { .. });
-        let doubtful = heard.filter(|(_, status)| status.is_some() || asks_silent);
-        compatibility::check(change, compatibility::FEATURES, doubtful)
-    }
-
     /// The term in which this node is the writer and serves clients.
     pub fn serves(&self, state: &State) -> Option<Term> {
         let term = self.reigning.borrow().as_ref().map(|r| r.term)?;
@@ -237,6 +189,11 @@ impl Node {
         state.authority.switchover.is_some()
             || state.upgrade.is_some()
             || self.draining.status().restarts
+    }
+
+    /// The settings for a start: every server starts as a standby.
+    pub(crate) fn standby_settings(&self, database: &Database) -> Settings {
+        database.config.settings(&self.parts.consensus.state(), self.parts.me, Part::Standby)
     }
 
     /// Sets the reason for the coordinator's last decision.
@@ -261,85 +218,17 @@ impl Node {
 
     /// How slow the cluster's lines and disks are.
     pub fn slowness(&self) -> Slowness {
-        self.symptoms.slowness()
+        *self.slowness.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The cluster as this node sees it.
-    pub fn status(&self) -> ClusterStatus {
-        let parts = &self.parts;
-        let state = parts.consensus.state();
-        let raft = parts.consensus.status();
-        let peers = parts.health.peers();
-        let now = clock::now();
-        let view =
-            ClusterView { me: parts.me, now, state: &state, voters: &raft.voters, peers: &peers };
-        let document = state.document();
-        let writer = observed::writer(&view, raft.leader.is_some());
-        // The last report of a lost writer about its standbys is outdated.
-        let word = writer.and_then(|_| observed::writer_word(&view)).cloned();
-        let word = word.map(|word| match self.reigning.borrow().as_ref().map(|r| r.term) {
-            Some(term) if term == word.term => {
-                WriterStatus { lags: self.lags.now(self, term), ..word }
-            }
-            Some(_) | None => word,
-        });
-        let nodes: BTreeMap<NodeId, Member> = state
-            .nodes
-            .iter()
-            .map(|(name, node)| {
-                let peer = peers.get(name).cloned().unwrap_or_default();
-                let heard_ms = peer.heard.map(|at| now.since(at).as_millis() as u64);
-                let spec = document.node(*name);
-                let lag = word.as_ref().and_then(|w| w.lags.get(name)).copied();
-                let lag = lag.or_else(|| self.following.node_lag(&state, peer.status.as_ref()?));
-                let member = Member {
-                    node: node.clone(),
-                    role: spec.role,
-                    contract: spec.contract(),
-                    lag,
-                    late_because: lag
-                        .filter(|_| state.lead.leads())
-                        .and_then(|lag| observed::late_because(&view, *name, &lag, word.as_ref())),
-                    lately: self.lags.percentiles(*name).filter(|_| writer != Some(*name)),
-                    heard_ms,
-                    gone: peer.gone,
-                    status: observed::word(&view, *name),
-                };
-                (*name, member)
-            })
-            .collect();
-        let authority = state.authority.clone();
-        let (at, because, breaches) =
-            (wall_millis(), self.coordinator_reason(), parts.health.breaches());
-        let (leader, view) = (raft.leader, &view);
-        let found =
-            findings(Knowledge { view, at, leader, because: &because, breaches: &breaches });
-        let status = ClusterStatus {
-            cluster_id: state.cluster_id.clone(),
-            me: parts.me,
-            at,
-            term: authority.term,
-            phase: authority.phase,
-            writer,
-            leader,
-            voters: raft.voters.clone(),
-            paused: state.paused,
-            because,
-            document_version: state.document_version(),
-            candidates: candidates(view),
-            failover_forecast_ms: forecast(view).map(|it| it.pause.as_millis() as u64),
-            authority,
-            warnings: Vec::new(),
-            findings: Vec::new(),
-            breaches,
-            alerts: crate::features::alerts::told(self, &state),
-            backups: crate::features::backup::standing(&state, word.as_ref())
-                .filter(|_| state.lead.leads()),
-            region: crate::features::regions::summary(&document, word.as_ref()),
-            follow: self.following.status(self, &state),
-            nodes,
-        };
-        status.with_findings(found)
+    pub(crate) fn set_slowness(&self, slowness: Slowness) {
+        *self.slowness.lock().unwrap_or_else(PoisonError::into_inner) = slowness;
+    }
+
+    /// What the present writer has last reported about its standbys' replay.
+    pub fn replay_report(&self) -> Option<ReplayReport> {
+        let writer = self.parts.consensus.state().authority.writer?;
+        Some(self.parts.health.status_of(writer)?.writer?.replay)
     }
 
     /// The last status that this node reported of itself.

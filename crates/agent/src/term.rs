@@ -2,6 +2,6 @@
 
 pub mod drain;
 pub(crate) mod marker;
-pub mod reign;
+pub(crate) mod reign;
 pub(crate) mod switchover;
 pub mod visible_commits;

@@ -13,8 +13,7 @@ use quorate_sql::{Conninfo, Error, Session};
 use quorate_subscription::catalogs;
 
 use crate::context::{CONNECTING, CopyJobs, here, put, tables};
-use crate::obstacles;
-use crate::rehearsal;
+use crate::{obstacles, rehearsal};
 
 const RESOLVE: &str = "
     SELECT c.oid::regclass::text FROM parse_ident($1) parts, pg_class c JOIN pg_namespace n ON n.oid = relnamespace

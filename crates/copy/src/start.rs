@@ -11,11 +11,9 @@ use quorate_subscription::subscription::{Has, Watch, create_slot, drop_slots};
 use quorate_subscription::{Table, after_rows, definitions};
 use tokio::time::sleep;
 
-use crate::column_versions;
 use crate::context::{Context, Sides, tables};
 use crate::limits::COPY_LOOK;
-use crate::upkeep;
-use crate::{boundary, fence};
+use crate::{boundary, column_versions, fence, upkeep};
 
 pub(crate) async fn start(context: &Context<'_>) -> Result<Infallible, Error> {
     let Context { copy, progress, .. } = context;

@@ -54,6 +54,7 @@ pub mod log_level;
 pub mod overlap;
 
 // Replication lag and replay.
+pub mod backfill;
 pub mod contract;
 pub mod forecast;
 pub mod lag;
@@ -80,7 +81,6 @@ pub mod streams;
 pub mod upgrade;
 
 // Shards and quorum tables.
-pub mod backfill;
 pub mod shards;
 pub mod tables;
 

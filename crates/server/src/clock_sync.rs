@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_agent::Node;
+use quorate_agent::features::vitals::Host;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
@@ -18,10 +18,10 @@ const ASK_AGAIN: Duration = Duration::from_secs(300);
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
 
 /// Checks the clock until the process ends.
-pub(crate) async fn watch(node: Arc<Node>) {
+pub(crate) async fn watch(vitals: Arc<Host>) {
     loop {
         let synchronized = ask().await;
-        node.vitals.set_synchronized(synchronized);
+        vitals.set_synchronized(synchronized);
         sleep(if synchronized == Some(false) { ASK_AGAIN } else { ASK_EVERY }).await;
     }
 }

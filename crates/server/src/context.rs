@@ -8,8 +8,8 @@ use std::any::{Any, type_name};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quorate_agent::Node;
 use quorate_agent::node::wall_millis;
+use quorate_agent::{Agent, Node};
 use quorate_api::Endpoint;
 use quorate_api::unlogged::UnloggedTables;
 use quorate_core::state::{Change, WallMillis};
@@ -29,6 +29,8 @@ use crate::web::problem::{Problem, refused, unavailable};
 pub(crate) struct Api {
     /// The node.
     pub node: Arc<Node>,
+    /// Its features, and the cluster's status.
+    pub agent: Arc<Agent>,
     /// The node's directory.
     pub dir: std::path::PathBuf,
     /// Conducts drills, and causes this node's failures in drills.

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_agent::Node;
 use quorate_agent::term::drain::{LOOK, Patience, finish_reads, name_ended, report, when_finished};
+use quorate_agent::{Agent, Node};
 use quorate_core::authority::Phase;
 use quorate_core::drain::DrainStage;
 use quorate_core::progress::Stall;
@@ -31,7 +31,7 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// The parts of a node that a drain involves.
 #[derive(Clone)]
 pub(crate) struct Drain {
-    pub(crate) node: Arc<Node>,
+    pub(crate) agent: Arc<Agent>,
     pub(crate) door: Door,
     pub(crate) probes: Arc<Probes>,
 }
@@ -46,15 +46,15 @@ pub(crate) fn resume(node: &Node) {
 impl Drain {
     /// Drains the node whenever the replicated state asks for it.
     pub(crate) async fn follow_state(self) {
-        let is_drained = |state: &State| state.drained.contains(&self.node.parts.me);
+        let is_drained = |state: &State| state.drained.contains(&self.agent.node.parts.me);
         loop {
             tokio::select! {
                 biased;
-                () = self.node.state_is(|state| !is_drained(state)) => {}
+                () = self.agent.node.state_is(|state| !is_drained(state)) => {}
                 () = self.stay_drained() => {}
             }
             self.enter(DrainStage::Serving);
-            self.node.state_is(is_drained).await;
+            self.agent.node.state_is(is_drained).await;
         }
     }
 
@@ -62,28 +62,28 @@ impl Drain {
     async fn stay_drained(&self) {
         loop {
             let mut pause = RETRY_PAUSE;
-            while self.is_writer(&self.node.parts.consensus.state()) {
+            while self.is_writer(&self.agent.node.parts.consensus.state()) {
                 self.enter(DrainStage::Announced);
                 if !self.can_hand_over() {
                     sleep(RETRY_PAUSE).await;
                 } else if !self.hand_over().await {
-                    let moved = self.node.state_is(|state| !self.is_writer(state));
+                    let moved = self.agent.node.state_is(|state| !self.is_writer(state));
                     let _ = tokio::time::timeout(pause, moved).await;
                     pause = (2 * pause).min(RETRY_PAUSE_MAX);
                 }
             }
             self.close_gateway("the drain").await;
-            finish_reads(&self.node, "the drain").await;
+            finish_reads(&self.agent.node, "the drain").await;
             self.enter(DrainStage::Drained);
             tracing::info!("this node is drained");
-            self.node.state_is(|state| self.is_writer(state)).await;
+            self.agent.node.state_is(|state| self.is_writer(state)).await;
         }
     }
 
     /// Returns when the node can stop without ending a transaction. `hurry` ends the wait for
     /// clients, but not a writer's switchover.
     pub(crate) async fn before_stop(&self, hurry: impl Future<Output = ()>) {
-        let node = &self.node;
+        let node = &self.agent.node;
         self.announce();
         let handed_over = async {
             for _ in 0..STOP_SWITCHOVERS_MAX {
@@ -101,7 +101,7 @@ impl Drain {
                 tracing::warn!("no other node became the writer in time: this node stops anyway");
             }
         }
-        let archived = || quorate_agent::features::backup::before_stop(node);
+        let archived = || quorate_agent::features::backup::before_stop(&self.agent.backups);
         let finished = async {
             self.close_gateway("the stop").await;
             self.enter(DrainStage::Drained);
@@ -126,10 +126,10 @@ impl Drain {
     /// Logs the progress of a stop. Returns when the writer has made none for too long.
     async fn stalled(&self) {
         let mut stall = Stall::default();
-        let of_writer = || self.node.own_status().filter(|it| it.writer.is_some())?.progress;
+        let of_writer = || self.agent.node.own_status().filter(|it| it.writer.is_some())?.progress;
         while stall.observe(of_writer(), quorate_link::clock::now()) < STOP_WAIT {
             sleep(STOP_LOOK).await;
-            if let Some(progress) = of_writer().or_else(|| self.node.draining.progress()) {
+            if let Some(progress) = of_writer().or_else(|| self.agent.node.draining.progress()) {
                 tracing::info!(progress, "preparing the stop");
             }
         }
@@ -143,28 +143,28 @@ impl Drain {
     }
 
     fn is_closed(&self) -> bool {
-        self.node.draining.status().stage.is_closed()
+        self.agent.node.draining.status().stage.is_closed()
     }
 
     fn enter(&self, stage: DrainStage) {
-        report(&self.node, |status| status.stage = stage);
+        report(&self.agent.node, |status| status.stage = stage);
     }
 
     async fn close_gateway(&self, work: &str) {
         self.announce();
         // Until a load balancer has noticed, it sends clients here, and those would be rejected.
         if !self.is_closed() && self.probes.is_watched() && self.door.has_had_clients() {
-            sleep(self.node.parts.consensus.state().document().gateway.drain_notice()).await;
+            sleep(self.agent.node.parts.consensus.state().document().gateway.drain_notice()).await;
         }
         self.enter(DrainStage::Closing);
-        let patience = Patience::new(&self.node);
+        let patience = Patience::new(&self.agent.node);
         loop {
             let remaining = self.door.remaining().await;
             if remaining.clients == 0 {
                 return;
             }
             if patience.left().is_zero() {
-                name_ended(&self.node, work, &remaining.busy).await;
+                name_ended(&self.agent.node, work, &remaining.busy).await;
                 self.door.cut_remaining();
                 return sleep(LOOK).await;
             }
@@ -173,17 +173,17 @@ impl Drain {
     }
 
     fn is_writer(&self, state: &State) -> bool {
-        state.lead.leads() && state.authority.writer == Some(self.node.parts.me)
+        state.lead.leads() && state.authority.writer == Some(self.agent.node.parts.me)
     }
 
     fn can_hand_over(&self) -> bool {
-        let status = self.node.status();
+        let status = self.agent.status();
         status.writer == Some(status.me) && status.candidates.iter().any(|it| it.suits_switchover())
     }
 
     /// Switches over, or waits for the switchover under way. Returns whether the writer has changed.
     async fn hand_over(&self) -> bool {
-        let (node, before) = (&self.node, self.node.parts.consensus.state());
+        let (node, before) = (&self.agent.node, self.agent.node.parts.consensus.state());
         let term = before.authority.term;
         // This node's own state must have the plan, or the wait below would take it for cancelled.
         if before.authority.switchover.is_none()

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_agent::Node;
+use quorate_agent::features::fitness::Checks;
 use quorate_core::backup::{Location, location};
 use quorate_core::fitness::{Collation, Defect};
 use serde::{Deserialize, Serialize};
@@ -31,8 +32,8 @@ pub struct HostNeeds {
 }
 
 impl HostNeeds {
-    pub(crate) async fn of(node: &Node) -> Self {
-        let needs = quorate_agent::features::fitness::needs(node).await;
+    pub(crate) async fn of(node: &Node, fitness: &Checks) -> Self {
+        let needs = quorate_agent::features::fitness::needs(fitness).await;
         let state = node.parts.consensus.state();
         let mut document = state.document_copy();
         let archive = document.archive.to.filter(|_| state.lead.leads());

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use quorate_agent::Node;
+use quorate_agent::features::fitness::Checks;
 use quorate_agent::node::wall_millis;
 use quorate_consensus::{Dial, Dialling};
 use quorate_core::compatibility::{self, FEATURES};
@@ -62,6 +63,7 @@ impl Dial for LinkDial {
 #[derive(Clone)]
 pub(crate) struct Served {
     pub node: Arc<Node>,
+    pub fitness: Arc<Checks>,
     pub sessions: Arc<Sessions>,
     pub door: Door,
     pub subsystems: Subsystems,
@@ -193,7 +195,7 @@ async fn serve_until_lost(node: Arc<Node>, peer: NodeId, serving: impl Future<Ou
 
 /// Answers a join request. One command makes the node a member and invalidates its token.
 async fn answer_join(served: &Served, mut stream: LinkStream) -> anyhow::Result<()> {
-    let Served { node, subsystems, admission, .. } = served;
+    let Served { node, fitness, subsystems, admission, .. } = served;
     let ask = match read_request(&mut stream, JOIN_WAIT).await? {
         Request::Join(ask) => ask,
         Request::Call(message) => {
@@ -209,7 +211,7 @@ async fn answer_join(served: &Served, mut stream: LinkStream) -> anyhow::Result<
             return peers::answer(admission, (node, subsystems), &question, &mut stream).await;
         }
     };
-    let answer = match decide_join(node, &ask).await {
+    let answer = match decide_join(node, fitness, &ask).await {
         Ok(welcome) => welcome,
         Err(e) => JoinAnswer::Refused { because: format!("{e:#}") },
     };
@@ -226,7 +228,11 @@ async fn read_request(
 }
 
 /// Decides about a join request. Checks the token first, because anybody can send a request.
-async fn decide_join(node: &Arc<Node>, ask: &JoinRequest) -> anyhow::Result<JoinAnswer> {
+async fn decide_join(
+    node: &Arc<Node>,
+    fitness: &Checks,
+    ask: &JoinRequest,
+) -> anyhow::Result<JoinAnswer> {
     let token: Token = ask.token.parse()?;
     let NodeEntry { link, gateway, web, zone, .. } = &ask.node;
     if [link, gateway, web, zone].iter().any(|place| place.len() > PLACE_BYTES_MAX) {
@@ -259,7 +265,7 @@ async fn decide_join(node: &Arc<Node>, ask: &JoinRequest) -> anyhow::Result<Join
     }
     let authority = Authority::from_pem(&state.ca.certificate, &state.ca.key)?;
     let certificate = authority.issue(&ask.request, ask.name, CERTIFICATE_VALIDITY)?;
-    let needs = Box::new(crate::host_needs::HostNeeds::of(node).await);
+    let needs = Box::new(crate::host_needs::HostNeeds::of(node, fitness).await);
     let change =
         Change::Admit { name: ask.name, node: ask.node.clone(), token_hash: token.secret_hash() };
     match node.propose(change).await? {

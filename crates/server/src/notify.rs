@@ -17,6 +17,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use due::{Dispatcher, Seen};
 use quorate_agent::Node;
+use quorate_agent::features::alerts;
 use quorate_agent::node::wall_millis;
 use quorate_core::alert::{Alert, Alerts, Rule, Severity};
 use quorate_core::limits::WORD_FRESH;
@@ -194,7 +195,7 @@ struct Origin<'a> {
 }
 
 /// Sends alerts until the process ends.
-pub(crate) async fn run(node: Arc<Node>, receivers: Vec<Receiver>) {
+pub(crate) async fn run(node: Arc<Node>, local: Arc<alerts::Alerts>, receivers: Vec<Receiver>) {
     let mut queues: Vec<tokio::sync::mpsc::Sender<Message>> = Vec::new();
     for receiver in &receivers {
         let (tx, rx) = tokio::sync::mpsc::channel(WAITING_MAX);
@@ -213,7 +214,7 @@ pub(crate) async fn run(node: Arc<Node>, receivers: Vec<Receiver>) {
         let (me, at, now) = (node.parts.me, wall_millis(), clock::now());
         let from = Origin { cluster: &state.cluster_id, me, at, now };
         let own = Alerts {
-            firing: node.no_majority.get().into_iter().collect(),
+            firing: local.no_majority.get().into_iter().collect(),
             silences: state.alerts.silences.clone(),
         };
         seen.look(state.alerts.firing.iter().chain(&own.firing), &from);

@@ -12,7 +12,8 @@ use axum::http::{StatusCode, Uri, header};
 use axum::middleware::from_fn;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use quorate_agent::Node;
+use quorate_agent::features::follow::Following;
+use quorate_agent::{Agent, Node};
 use quorate_core::drain::DrainStage;
 use quorate_core::limits::CUT_OFF_AFTER;
 use quorate_gateway::{Meter, World};
@@ -84,6 +85,7 @@ struct Standby {
 /// The probes of a running node.
 pub(crate) struct Probes {
     node: Arc<Node>,
+    following: Arc<Following>,
     world: Arc<Cluster>,
     gateway: Meter,
     began: Instant,
@@ -94,9 +96,18 @@ pub(crate) struct Probes {
 }
 
 impl Probes {
-    pub(crate) fn new(node: Arc<Node>, world: Arc<Cluster>, gateway: Meter) -> Arc<Self> {
+    pub(crate) fn new(agent: &Agent, world: Arc<Cluster>, gateway: Meter) -> Arc<Self> {
         let (knew_writer, watched) = Default::default();
-        Arc::new(Self { node, world, gateway, began: Instant::now(), knew_writer, watched })
+        let (node, following) = (Arc::clone(&agent.node), Arc::clone(&agent.following));
+        Arc::new(Self {
+            node,
+            following,
+            world,
+            gateway,
+            began: Instant::now(),
+            knew_writer,
+            watched,
+        })
     }
 
     pub(crate) fn routes(self: Arc<Self>) -> Router {
@@ -145,7 +156,7 @@ impl Probes {
                     && authority.rules.iter().all(|rule| rule.cohort.contains(&parts.me)),
                 lag: end
                     .map(|(_, end, _)| end)
-                    .or_else(|| self.node.following.leader_end(&state))
+                    .or_else(|| self.following.leader_end(&state))
                     .map(|end| end.bytes_since(replica.replayed)),
             }
         });

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow, bail};
 use quorate_agent::shared::health::Health;
 use quorate_agent::shared::promise::PromiseFile;
-use quorate_agent::{Database, Node, Order, Parts};
+use quorate_agent::{Agent, Database, Node, Order, Parts};
 use quorate_consensus::{Consensus, Options};
 use quorate_core::node::Promise;
 use quorate_core::state::{Change, NodeKind, State};
@@ -68,23 +68,24 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     superseded::check(&config)?;
     crate::take_over::complete(&config).await?;
     let (node, orders) = build_node(&config).await?;
+    let agent = Agent::new(&node);
     let _echo = crate::postgres_log::echo(&node)?;
     let mut deaths = Deaths::fence(&node);
     let forming = admission.as_ref().map(|a| a.forming.watch(&node));
     crate::drain::resume(&node);
-    let world = Cluster::follow(&node, forming);
+    let world = Cluster::follow(&agent, forming);
     let [tls, web_tls] = [(); 2].map(|()| Arc::new(TlsSource::new(None)));
-    let tls_findings = crate::tls::set_certificates(&config, &node, &tls, &web_tls)?;
+    let tls_findings = crate::tls::set_certificates(&config, &agent, &tls, &web_tls)?;
     let (ports, _socket_files) = crate::ports::open(&config)?;
     let gateway = Gateway::start(Arc::clone(&world) as _, tls, ports);
     let gateway = gateway.map_err(|e| with_hint(&e, e.hint()))?;
-    let probes = Probes::new(Arc::clone(&node), Arc::clone(&world), gateway.meter());
-    let subsystems = crate::subsystems::start(&node, &config, &web_tls);
+    let probes = Probes::new(&agent, Arc::clone(&world), gateway.meter());
+    let subsystems = crate::subsystems::start(&agent, &config, &web_tls);
     let faults = Faults::new(Arc::clone(&node), gateway.door());
-    let conductor = Conductor::new(Arc::clone(&node), faults);
+    let conductor = Conductor::new(Arc::clone(&agent), faults);
     spawn(
         "restore-drills",
-        crate::drill::restore::schedule(Arc::clone(&node), Arc::clone(&conductor)),
+        crate::drill::restore::schedule(Arc::clone(&agent), Arc::clone(&conductor)),
     );
     let (meter, scraped) = (gateway.meter(), Arc::default());
     let page = page::routes(meter.clone());
@@ -92,6 +93,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     let api = Api {
         dir,
         node: Arc::clone(&node),
+        agent: Arc::clone(&agent),
         conductor,
         meter,
         door: gateway.door(),
@@ -111,6 +113,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     let sessions = Arc::new(Sessions::new(world, SESSIONS_MAX, cancel));
     let served = Served {
         node: Arc::clone(&node),
+        fitness: Arc::clone(&agent.fitness),
         sessions,
         door: gateway.door(),
         subsystems,
@@ -120,23 +123,10 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     let mut listening = listen(&config, served, Arc::clone(&probes), web_tls).await?;
     spawn("members", follow_members(Arc::clone(&node), config.clone()));
     spawn("coordinator", quorate_agent::run::coordinator::run(Arc::clone(&node)));
-    node.vitals.set_machine(
-        std::thread::available_parallelism().map_or(1, |n| n.get() as u32),
-        quorate_postgres::host::memory(),
-        config.file.notify.len() as u32,
-    );
-    spawn(
-        "log-rotation",
-        crate::postgres_log::rotate(Arc::clone(&node), config.file.postgres.log_max_mb),
-    );
-    spawn("clock-sync", crate::clock_sync::watch(Arc::clone(&node)));
-    spawn("host-load", crate::host_load::watch(Arc::clone(&node)));
-    if !config.file.notify.is_empty() {
-        spawn("notify", crate::notify::run(Arc::clone(&node), config.file.notify.clone()));
-    }
-    let drain = Drain { node: Arc::clone(&node), door: gateway.door(), probes };
+    start_reporting(&agent, &config);
+    let drain = Drain { agent: Arc::clone(&agent), door: gateway.door(), probes };
     let draining = spawn("drain", drain.clone().follow_state());
-    let mut work = spawn("node-loop", quorate_agent::run::run(Arc::clone(&node), orders));
+    let mut work = spawn("node-loop", agent.run(orders));
     tracing::info!(node = %config.file.name, dir = %config.dir.display(), "node started");
     let mut signals = StopSignals::new()?;
     let ended = tokio::select! {
@@ -162,6 +152,26 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     tokio::task::spawn_blocking(move || drop(gateway)).await?;
     let _ = std::fs::remove_file(config.control());
     ended
+}
+
+/// Starts the tasks that report on this host, rotate its log, and send alerts.
+fn start_reporting(agent: &Agent, config: &Config) {
+    let node = &agent.node;
+    agent.vitals.set_machine(
+        std::thread::available_parallelism().map_or(1, |n| n.get() as u32),
+        quorate_postgres::host::memory(),
+        config.file.notify.len() as u32,
+    );
+    spawn(
+        "log-rotation",
+        crate::postgres_log::rotate(Arc::clone(node), config.file.postgres.log_max_mb),
+    );
+    spawn("clock-sync", crate::clock_sync::watch(Arc::clone(&agent.vitals)));
+    spawn("host-load", crate::host_load::watch(Arc::clone(&agent.vitals)));
+    if !config.file.notify.is_empty() {
+        let (alerts, receivers) = (Arc::clone(&agent.alerts), config.file.notify.clone());
+        spawn("notify", crate::notify::run(Arc::clone(node), alerts, receivers));
+    }
 }
 
 /// Raises the limit of open files as far as allowed. Each client of the gateway needs one, and

@@ -19,7 +19,7 @@ mod upgrade;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_agent::Node;
+use quorate_agent::Agent;
 use quorate_agent::features::subscriptions::Subscriptions;
 use quorate_gateway::TlsSource;
 
@@ -37,21 +37,21 @@ const REPORT_WAIT: Duration = Duration::from_millis(150);
 /// The only list of subsystems, in the order of the web page.
 fn all() -> Vec<Entry> {
     vec![
-        entry(|node, _, _| backups::Backups(Arc::clone(node))),
-        entry(|node, config, _| follow::Follow::new(node, config)),
-        entry(|node, _, _| slots::Slots::new(node)),
-        entry(|node, _, _| streams::ChangeStreams::new(node)),
-        entry(|node, _, _| Subscriptions::new(node)),
-        entry(|node, _, _| regions::Regions(Arc::clone(node))),
-        entry(|node, _, _| shards::Shards::new(node)),
+        entry(|agent, _, _| backups::Backups(Arc::clone(&agent.backups))),
+        entry(|agent, config, _| follow::Follow::new(agent, config)),
+        entry(|agent, _, _| slots::Slots::new(agent)),
+        entry(|agent, _, _| streams::ChangeStreams::new(agent)),
+        entry(|agent, _, _| Subscriptions::new(&agent.node)),
+        entry(|agent, _, _| regions::Regions(Arc::clone(&agent.regions))),
+        entry(|agent, _, _| shards::Shards::new(agent)),
         entry(tables::Tables::new),
-        entry(|node, _, _| copies::TableCopies::new(node)),
-        entry(|node, _, _| upgrade::Upgrades::new(node)),
-        entry(|node, _, _| pools::Pools::new(node)),
-        entry(|node, _, _| logins::Logins::new(node)),
-        entry(|node, config, _| former_service::FormerService::new(node, config)),
-        entry(|node, config, _| host_names::Names::new(node, config)),
-        entry(|node, config, _| ca::Ca::new(node, config)),
+        entry(|agent, _, _| copies::TableCopies::new(&agent.node)),
+        entry(|agent, _, _| upgrade::Upgrades::new(agent)),
+        entry(|agent, _, _| pools::Pools::new(&agent.node)),
+        entry(|agent, _, _| logins::Logins::new(&agent.node)),
+        entry(|agent, config, _| former_service::FormerService::new(&agent.node, config)),
+        entry(|agent, config, _| host_names::Names::new(agent, config)),
+        entry(|agent, config, _| ca::Ca::new(agent, config)),
     ]
 }
 
@@ -61,10 +61,10 @@ struct Entry {
     create: Box<Create>,
 }
 
-type Create = dyn Fn(&Arc<Node>, &Config, &Arc<TlsSource>) -> Arc<dyn Subsystem>;
+type Create = dyn Fn(&Arc<Agent>, &Config, &Arc<TlsSource>) -> Arc<dyn Subsystem>;
 
-fn entry<S: Subsystem>(new: fn(&Arc<Node>, &Config, &Arc<TlsSource>) -> S) -> Entry {
-    let create: Box<Create> = Box::new(move |node, config, tls| Arc::new(new(node, config, tls)));
+fn entry<S: Subsystem>(new: fn(&Arc<Agent>, &Config, &Arc<TlsSource>) -> S) -> Entry {
+    let create: Box<Create> = Box::new(move |agent, config, tls| Arc::new(new(agent, config, tls)));
     Entry { routes: S::routes(), create }
 }
 
@@ -82,14 +82,14 @@ pub(crate) fn serve_partners(api: &Api) {
 }
 
 /// Starts all subsystems, and passes their findings to this node's heartbeats.
-pub(crate) fn start(node: &Arc<Node>, config: &Config, web_tls: &Arc<TlsSource>) -> Subsystems {
-    let subsystems: Subsystems = all().iter().map(|s| (s.create)(node, config, web_tls)).collect();
+pub(crate) fn start(agent: &Arc<Agent>, config: &Config, web_tls: &Arc<TlsSource>) -> Subsystems {
+    let subsystems: Subsystems = all().iter().map(|s| (s.create)(agent, config, web_tls)).collect();
     subsystems.iter().cloned().for_each(Subsystem::start);
-    let (node, asked) = (Arc::clone(node), Arc::clone(&subsystems));
+    let (agent, asked) = (Arc::clone(agent), Arc::clone(&subsystems));
     quorate_tasks::spawn("findings", async move {
         loop {
             quorate_tasks::tick(FINDINGS_EVERY).await;
-            node.vitals.set_findings(asked.iter().flat_map(|s| s.findings()).collect());
+            agent.vitals.set_findings(asked.iter().flat_map(|s| s.findings()).collect());
         }
     });
     subsystems

@@ -16,7 +16,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result};
-use quorate_agent::Node;
+use quorate_agent::features::vitals::Host;
+use quorate_agent::{Agent, Node};
 use quorate_core::finding::Finding;
 use quorate_core::gateway::{Gateway, TlsVersion};
 use quorate_core::state::State;
@@ -42,16 +43,17 @@ const ISSUE_EVERY: Duration = Duration::from_secs(24 * 3600);
 /// When the files of the configuration cannot be used.
 pub fn set_certificates(
     config: &Config,
-    node: &Arc<Node>,
+    agent: &Agent,
     gateway: &Arc<TlsSource>,
     web: &Arc<TlsSource>,
 ) -> Result<watch::Receiver<Vec<Finding>>> {
-    let mut states = node.parts.consensus.watch();
+    let mut states = agent.node.parts.consensus.watch();
     let mut keeper = Keeper {
         files: Files::read(&config.file.tls.clone().unwrap_or_default())?,
         issued: None,
         config: config.clone(),
-        node: Arc::clone(node),
+        node: Arc::clone(&agent.node),
+        vitals: Arc::clone(&agent.vitals),
         gateway: Arc::clone(gateway),
         web: Arc::clone(web),
     };
@@ -117,6 +119,7 @@ struct Keeper {
     issued: Option<Issued>,
     config: Config,
     node: Arc<Node>,
+    vitals: Arc<Host>,
     gateway: Arc<TlsSource>,
     web: Arc<TlsSource>,
 }
@@ -144,7 +147,7 @@ impl Keeper {
             self.web.set(Some(for_web(&own)?));
             let client_trust = added.unwrap_or_default();
             let files = TlsFiles { issuer: own.issuer, client_trust };
-            self.node.vitals.set_front_certificate(own.until, files);
+            self.vitals.set_front_certificate(own.until, files);
             Ok(())
         });
         findings.extend(set.err().map(|error| self.unusable(&error)));

@@ -14,8 +14,10 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use quorate_agent::Node;
+use quorate_agent::features::follow::Following;
+use quorate_agent::features::slots::Slots;
 use quorate_agent::term::visible_commits::{VisibleCommits, replicate_wal};
+use quorate_agent::{Agent, Node};
 use quorate_core::authority::{Authority, Phase};
 use quorate_core::contract::Action;
 use quorate_core::coordinator::Peer;
@@ -58,6 +60,8 @@ type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// Implements [`quorate_gateway::World`] for a running node.
 pub(crate) struct Cluster {
     node: Arc<Node>,
+    following: Arc<Following>,
+    slots: Arc<Slots>,
     view: RwLock<Arc<View>>,
     changes: watch::Sender<u64>,
     marks: Mutex<WalEnds>,
@@ -84,15 +88,18 @@ struct WalEnds {
 
 impl Cluster {
     /// Starts to keep the view up to date.
-    pub(crate) fn follow(node: &Arc<Node>, forming: Option<Arc<Forming>>) -> Arc<Self> {
+    pub(crate) fn follow(agent: &Agent, forming: Option<Arc<Forming>>) -> Arc<Self> {
+        let node = &agent.node;
         let cluster = Arc::new(Self {
             node: Arc::clone(node),
+            following: Arc::clone(&agent.following),
+            slots: Arc::clone(&agent.slots),
             view: RwLock::default(),
             changes: watch::Sender::new(0),
             marks: Mutex::default(),
             senders: Arc::new(Semaphore::new(quorate_gateway::limits::REPLICATION_MAX)),
             budget: budget::start(node),
-            reach: Reach::new(Arc::clone(node)),
+            reach: Reach::new(Arc::clone(node), Arc::clone(&agent.symptoms)),
             runtime: tokio::runtime::Handle::current(),
             forming,
             lookups: Lookups::default(),
@@ -265,7 +272,7 @@ impl Cluster {
     fn full(&self, writer: Writer) -> Option<Arc<str>> {
         let parts = &self.node.parts;
         let disk = match writer.here {
-            true => self.node.slots.disk()?,
+            true => self.slots.disk()?,
             false => parts.health.status_of(writer.node)?.disk?,
         };
         (disk.level == DiskLevel::Full)

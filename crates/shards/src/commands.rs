@@ -61,7 +61,7 @@ pub async fn reports(context: &Arc<Context>) -> Vec<GroupReport> {
 /// This writer's facts.
 pub(crate) async fn facts(context: &Context) -> Result<GroupFacts, Error> {
     let record = context.record()?;
-    let status = context.node.status();
+    let status = context.agent.status();
     let db = context.open(&record.database).await?;
     let stuck = context.memory().stuck.clone();
     let standbys =

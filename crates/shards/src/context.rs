@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_agent::Agent;
 use quorate_agent::database::Database;
 use quorate_agent::node::Node;
 use quorate_agent::node::records::Jobs;
@@ -19,6 +20,7 @@ use tokio::task::JoinSet;
 /// A data node's part in a sharded database.
 pub struct Context {
     pub(crate) node: Arc<Node>,
+    pub(crate) agent: Arc<Agent>,
     pub(crate) database: Arc<Database>,
     /// The connection to each data node of each group.
     pub(crate) connections: Arc<Jobs<GroupNode, NodeMemory>>,
@@ -63,10 +65,12 @@ pub(crate) struct Connection {
 
 impl Context {
     /// `None` on a witness.
-    pub fn new(node: &Arc<Node>) -> Option<Arc<Self>> {
+    pub fn new(agent: &Arc<Agent>) -> Option<Arc<Self>> {
+        let node = &agent.node;
         let database = node.parts.database.clone()?;
         Some(Arc::new(Self {
             node: Arc::clone(node),
+            agent: Arc::clone(agent),
             database,
             connections: Arc::default(),
             memory: Mutex::default(),

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_agent::node::Node;
 use quorate_agent::node::while_writer::{Turn, WriterWork, while_writer};
-use quorate_agent::term::reign::Reigning;
+use quorate_agent::node::{Node, Reigning};
 use quorate_core::shards::{COORDINATOR, Stage};
 use quorate_postgres::{PORT, group_sockets};
 use quorate_sql::{Error, Session};
@@ -25,7 +24,7 @@ impl WriterWork for Membership {
     /// The groups that need work.
     type Plan = Vec<(String, Stage)>;
 
-    fn plan(node: &Node, _: &Reigning) -> Option<Self::Plan> {
+    fn plan(node: &Node, _: &Reigning, (): &()) -> Option<Self::Plan> {
         let state = node.parts.consensus.state();
         let shards =
             node.serves(&state).and(state.shards.as_ref()).filter(|it| it.is_coordinator())?;

@@ -81,7 +81,7 @@ pub(crate) async fn take_part(
     if record.is_held {
         return Err(refused(crate::relay::HELD));
     }
-    let point = NewPoint::check(&context.node, name).map_err(refused)?;
+    let point = NewPoint::check(&context.agent.backups, name).map_err(refused)?;
     let lock = context.open(&record.database).await?;
     let db = context.open(&record.database).await?;
     let most = POINT_PAUSE_MAX.as_millis();

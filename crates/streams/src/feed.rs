@@ -4,6 +4,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use quorate_agent::features::slots::Slots;
 use quorate_agent::{Database, Node};
 use quorate_core::slots::Slot;
 use quorate_core::state::{Change, State};
@@ -42,6 +43,7 @@ const SETTINGS: [(&str, &str); 11] = [
 pub struct Feed {
     /// This node.
     pub node: Arc<Node>,
+    pub(crate) slots: Arc<Slots>,
     /// The record when this feed began. [`Self::record`] has the parts that change.
     pub stream: Stream,
     pub(crate) database: Arc<Database>,
@@ -104,6 +106,7 @@ pub(crate) fn set_problem(problem: &mut Option<(Instant, String)>, text: Option<
 impl Feed {
     pub(crate) fn new(
         node: Arc<Node>,
+        slots: Arc<Slots>,
         database: Arc<Database>,
         term: Term,
         stream: Stream,
@@ -111,6 +114,7 @@ impl Feed {
         Self {
             catalog: Catalog::new(local_server(&database, &stream.database), stream.clone()),
             node,
+            slots,
             stream,
             database,
             term,

@@ -115,7 +115,8 @@ async fn await_standbys(feed: &Feed) {
     loop {
         let state = node.parts.consensus.state();
         let document = state.document();
-        let carried = carriers(node, &document).remove(&feed.stream.slot()).unwrap_or_default();
+        let carried =
+            carriers(&feed.slots, &document).remove(&feed.stream.slot()).unwrap_or_default();
         let is_heard = |it| node.parts.health.silence_of(it).is_some_and(|it| it < LOOK_MAX);
         let present = || state.data_nodes().filter(|it| *it == node.parts.me || is_heard(*it));
         let is_awaited = |standby: NodeId| {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_agent::features::slots::Slots;
 use quorate_agent::node::records::{Job, RecordWork, keep_running};
 use quorate_agent::{Database, Node};
 use quorate_api::slots::SlotsReport;
@@ -19,13 +20,14 @@ use crate::{Error, Feed, keeper};
 /// The feeds of this node, by their streams' names.
 pub struct Feeds {
     node: Arc<Node>,
+    slots: Arc<Slots>,
     running: watch::Sender<BTreeMap<String, Arc<Feed>>>,
 }
 
 impl Feeds {
     /// None runs yet.
-    pub fn new(node: Arc<Node>) -> Arc<Self> {
-        Arc::new(Self { node, running: watch::Sender::default() })
+    pub fn new(node: Arc<Node>, slots: Arc<Slots>) -> Arc<Self> {
+        Arc::new(Self { node, slots, running: watch::Sender::default() })
     }
 
     /// Runs until the process ends. `deliver` runs beside each feed, for its webhook.
@@ -35,7 +37,10 @@ impl Feeds {
     ) {
         let Some(database) = self.node.parts.database.clone() else { return };
         let node = Arc::clone(&self.node);
-        quorate_tasks::spawn("stream-slots", sweep(Arc::clone(&node), Arc::clone(&database)));
+        quorate_tasks::spawn(
+            "stream-slots",
+            sweep(Arc::clone(&node), Arc::clone(&self.slots), Arc::clone(&database)),
+        );
         keep_running(node, FeedWork { feeds: self, database, deliver }, Arc::default()).await;
     }
 
@@ -59,7 +64,7 @@ impl Feeds {
         if state.streams.is_empty() || state.authority.writer != Some(self.node.parts.me) {
             return Vec::new();
         }
-        let slots = self.node.slots.report(&self.node);
+        let slots = self.slots.report();
         let running = self.running.borrow().clone();
         let each = state.streams.values().map(|stream| {
             let mut report = of_record(stream, &slots);
@@ -111,7 +116,8 @@ impl<F: Future<Output = ()> + Send + 'static> RecordWork for FeedWork<F> {
         let Some(stream) = node.parts.consensus.state().streams.get(name).cloned() else {
             return Ok(());
         };
-        let feed = Arc::new(Feed::new(node, Arc::clone(&self.database), *term, stream));
+        let slots = Arc::clone(&self.feeds.slots);
+        let feed = Arc::new(Feed::new(node, slots, Arc::clone(&self.database), *term, stream));
         self.feeds.running.send_modify(|all| drop(all.insert(name.clone(), Arc::clone(&feed))));
         let _listed = Listed(&self.feeds, name);
         let delivery = Box::pin((self.deliver)(Arc::clone(&feed)));
@@ -177,11 +183,11 @@ fn add_work(report: &mut StreamReport, feed: &Feed) {
 }
 
 /// Drops the slots of ended generations, which a former writer would keep with all their WAL.
-async fn sweep(node: Arc<Node>, database: Arc<Database>) {
+async fn sweep(node: Arc<Node>, slots: Arc<Slots>, database: Arc<Database>) {
     loop {
         sleep(LOOK).await;
         let state = node.parts.consensus.state();
-        for standing in node.slots.report(&node).slots {
+        for standing in slots.report().slots {
             let name = &standing.slot.name;
             if state.is_ended_stream_slot(name) {
                 let is_dropped = matches!(

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_agent::database::Database;
-use quorate_agent::features::follow::is_older;
+use quorate_agent::features::follow::{Following, is_older};
 use quorate_agent::node::Node;
 use quorate_agent::shared::progress::failed;
 use quorate_api::upgrade::{BeginUpgradeRequest, HostNeeds};
@@ -235,10 +235,16 @@ pub async fn settings_of_spare(
 }
 
 /// Fails if the writer has something that a switch would break.
-pub(crate) async fn at_switch(node: &Node, writer: &Session) -> Result<(), Error> {
+pub(crate) async fn at_switch(
+    node: &Node,
+    following: &Following,
+    writer: &Session,
+) -> Result<(), Error> {
     let mut found = combines(node, writer, Operation::SwitchVersion).await?;
     found.obstacles.extend(writer.list::<String>(JOBS, &[]).await?);
-    for follower in node.parts.consensus.state().lead.partners().filter(|it| is_older(node, it)) {
+    for follower in
+        node.parts.consensus.state().lead.partners().filter(|it| is_older(following, it))
+    {
         found.obstacles.push(format!("upgrade Quorate in cluster {} first", follower.id));
     }
     found.refusal().map_err(Error::Refused)

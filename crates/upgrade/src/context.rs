@@ -2,8 +2,11 @@
 
 use std::sync::{Mutex, PoisonError};
 
+use quorate_agent::Agent;
 use quorate_agent::database::Database;
 use quorate_agent::database::spare::Spare;
+use quorate_agent::features::backup::Backups;
+use quorate_agent::features::follow::Following;
 use quorate_agent::node::Node;
 use quorate_agent::shared::progress::{Progress, failed};
 use quorate_core::state::Change;
@@ -27,6 +30,8 @@ pub struct UpgradeProgress {
 /// One node in one round of an upgrade.
 pub(crate) struct Context<'a> {
     pub(crate) node: &'a Node,
+    pub(crate) backups: &'a Backups,
+    pub(crate) following: &'a Following,
     pub(crate) database: &'a Database,
     pub(crate) upgrade_progress: &'a UpgradeProgress,
     pub(crate) progress: &'a Progress,
@@ -55,7 +60,7 @@ impl UpgradeProgress {
 
 impl<'a> Context<'a> {
     pub(crate) async fn new(
-        node: &'a Node,
+        agent: &'a Agent,
         database: &'a Database,
         upgrade_progress: &'a UpgradeProgress,
         upgrade: &'a Upgrade,
@@ -68,7 +73,9 @@ impl<'a> Context<'a> {
             database.admin.superuser_login("postgres"),
         );
         Ok(Self {
-            node,
+            node: &agent.node,
+            backups: &agent.backups,
+            following: &agent.following,
             database,
             upgrade_progress,
             progress: &upgrade_progress.steps,

@@ -7,11 +7,12 @@
 //! | `quorate_agent::database` | the exchange of both directories before that term's election |
 //! | `quorate_postgres::spare` | the spare's directories, and `pg_upgrade` |
 //!
-//! The loop is not `quorate_agent::node::records`, because it must stop the spare and release clients after
-//! a cancellation.
+//! The loop is not `quorate_agent::node::records`, because it must stop the spare and release
+//! clients after a cancellation.
 
 use std::sync::Arc;
 
+use quorate_agent::Agent;
 use quorate_agent::database::Database;
 use quorate_agent::node::Node;
 use quorate_agent::shared::progress::failed;
@@ -47,10 +48,11 @@ mod subscriptions;
 mod switch;
 
 /// Runs until the process ends.
-pub async fn run(node: Arc<Node>, upgrade_progress: Arc<UpgradeProgress>) {
+pub async fn run(agent: Arc<Agent>, upgrade_progress: Arc<UpgradeProgress>) {
+    let node = &agent.node;
     let Some(database) = node.parts.database.clone() else { return };
     let resume = subscriptions::resume(
-        Arc::clone(&node),
+        Arc::clone(node),
         Arc::clone(&database),
         Arc::clone(&upgrade_progress),
     );
@@ -67,18 +69,19 @@ pub async fn run(node: Arc<Node>, upgrade_progress: Arc<UpgradeProgress>) {
         if has_work && let Ok(state) = node.parts.consensus.read().await {
             let done = match followed(&state) {
                 Some(upgrade) => {
-                    Box::pin(keep_spare(&node, &database, &upgrade_progress, &state, upgrade)).await
+                    Box::pin(keep_spare(&agent, &database, &upgrade_progress, &state, upgrade))
+                        .await
                 }
                 None => {
                     upgrade_progress.steps.step("removing unused slots and files");
-                    Box::pin(clean_up(&node, &database, &state, &mut cleaned)).await
+                    Box::pin(clean_up(node, &database, &state, &mut cleaned)).await
                 }
             };
             upgrade_progress.steps.problem(done.err().map(|error| error.to_string()));
         }
         let term = node.serves(&state).filter(|_| state.authority.inherited.is_some());
         let is_due = term.is_some() && term != inspected && state.upgrade.is_none();
-        if is_due && Box::pin(end_inherited(&node, &database)).await.is_ok() {
+        if is_due && Box::pin(end_inherited(node, &database)).await.is_ok() {
             inspected = term;
         }
         let may_be_due = state.authority.inherited.is_some()
@@ -104,7 +107,7 @@ fn stream_of(state: &State) -> Option<(u64, u32, Term, Option<Term>)> {
 
 /// Runs the spare until the next switch or change of writer, or until the upgrade ends.
 async fn keep_spare(
-    node: &Node,
+    agent: &Agent,
     database: &Database,
     upgrade_progress: &UpgradeProgress,
     state: &State,
@@ -114,14 +117,14 @@ async fn keep_spare(
     if database.directory.is_other_version() {
         return Ok(());
     }
-    let context = Context::new(node, database, upgrade_progress, upgrade).await?;
+    let context = Context::new(agent, database, upgrade_progress, upgrade).await?;
     let stream = stream_of(state);
     let is_over = |now: &State| stream_of(now) != stream;
     let work = async {
         loop {
             if upgrade.is_interrupted(&state.authority) {
                 Box::pin(resume::attempt(&context)).await;
-            } else if upgrade.head == node.parts.me {
+            } else if upgrade.head == agent.node.parts.me {
                 Box::pin(head::attempt(&context)).await;
             } else {
                 let Err(error) = Box::pin(standby::follow(&context)).await;
@@ -132,7 +135,7 @@ async fn keep_spare(
     };
     tokio::select! {
         biased;
-        () = node.state_is(is_over) => {}
+        () = agent.node.state_is(is_over) => {}
         () = work => {}
     }
     upgrade_progress.set_ready(None);

@@ -33,7 +33,7 @@ pub(crate) async fn simple(context: &Context<'_>, spare: &Session) -> Result<Inf
         return Err(Error::Refused(differences));
     }
     let writer = context.own.open().await?;
-    check::at_switch(context.node, &writer).await?;
+    check::at_switch(context.node, context.following, &writer).await?;
     let consumers = carry_over(context, &writer, spare).await?;
     context.progress.step("the standbys copy the new version");
     let mut copied = clock::now();
@@ -65,7 +65,7 @@ pub(crate) async fn streamed(
     check_definitions(&record, pairs).await?;
     check_catalogs(&record, pairs).await?;
     context.progress.step("writing a checkpoint");
-    check::at_switch(context.node, &writer).await?;
+    check::at_switch(context.node, context.following, &writer).await?;
     if !record.request.is_some_and(|request| request.accepts_gaps) {
         let obstacles =
             consumers::obstacles(&context.node.parts.consensus.state(), &writer).await?;
@@ -91,7 +91,7 @@ pub(crate) async fn streamed(
 
     hold::begin(context, &writer, term).await?;
     let last_steps = async {
-        check::at_switch(context.node, &writer).await?;
+        check::at_switch(context.node, context.following, &writer).await?;
         if writer.value("EXISTS (SELECT FROM pg_prepared_xacts)", &[]).await? {
             return Err(Error::Refused(
                 "a transaction is prepared: try again when pg_prepared_xacts is empty".to_owned(),
@@ -203,7 +203,7 @@ async fn propose(context: &Context<'_>, switch: Switch) -> Result<Infallible, Er
 
 async fn flush_archive(context: &Context<'_>) -> Result<(), Error> {
     if context.node.parts.consensus.state().document().archive.to.is_some() {
-        quorate_agent::features::backup::flush(context.node).await.map_err(Error::Refused)?;
+        quorate_agent::features::backup::flush(context.backups).await.map_err(Error::Refused)?;
     }
     Ok(())
 }

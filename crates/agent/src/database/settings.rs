@@ -9,11 +9,10 @@ use quorate_core::document::Document;
 use quorate_core::replay::checkpoint_bytes;
 use quorate_core::sizing::{Choice, Host, buffer_bytes};
 use quorate_core::state::State;
-use tokio::sync::watch;
-
 use quorate_postgres::{
     ControlData, Error, Probe, Server, ServerOptions, Settings, Status, SynchronousCommit, Written,
 };
+use tokio::sync::watch;
 
 /// The part that a server plays. Some settings apply to one of them only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -11,9 +11,8 @@ use quorate_core::Term;
 use tokio::time::sleep;
 
 use crate::database::Database;
-use crate::node::Node;
 use crate::node::while_writer::{Turn, WriterWork, while_writer};
-use crate::term::reign::Reigning;
+use crate::node::{Node, Reigning};
 
 /// The pause before each pass. The first one leaves the disk to the clients that were held, and the
 /// others wait for tables that were locked.
@@ -43,7 +42,7 @@ struct Progress {
 impl WriterWork for Analyze {
     type Plan = ();
 
-    fn plan(node: &Node, reign: &Reigning) -> Option<()> {
+    fn plan(node: &Node, reign: &Reigning, (): &()) -> Option<()> {
         let has_predecessor = reign.term > Term(1);
         (has_predecessor && !node.awaits_calm()).then_some(())
     }

@@ -21,13 +21,15 @@ use quorate_core::backup::{
     Standing, choose_node, restorable, restorable_backups,
 };
 use quorate_core::state::{Left, State};
-use quorate_core::{Because, Moment, NodeId, Term};
+use quorate_core::status::NodeStatus;
+use quorate_core::{Because, Moment, NodeId, Term, observed};
 use quorate_link::clock;
 use quorate_replication::Quorum;
 use store::{Place, own_listing, replaced, store};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use crate::features::fitness::Checks;
 use crate::node::Node;
 use crate::shared::limits::{
     ARCHIVE_ANSWER_WAIT, ARCHIVE_ASKS_MAX, ARCHIVE_BEGIN_WAIT, ARCHIVE_FLUSH_WAIT, COPIER_SILENT,
@@ -43,6 +45,7 @@ mod expire;
 mod folder;
 mod head;
 mod marks;
+mod older_releases;
 mod replace;
 pub mod restore;
 pub mod resume;
@@ -66,8 +69,9 @@ pub use tables::{QuorumTables, TablePage, check_tables};
 pub use take::begin;
 
 /// The state of this node's archiving and backups.
-#[derive(Debug, Default)]
 pub struct Backups {
+    node: Arc<Node>,
+    fitness: Arc<Checks>,
     archiving: Mutex<Option<Archiving>>,
     /// Wakes the archiver when a caller waits for all WAL to be stored.
     hurry: Notify,
@@ -82,9 +86,9 @@ pub struct Backups {
     /// The summary of the archive that this node last read as the writer.
     coverage: Mutex<Option<Coverage>>,
     /// The ban on a folder that this node has found as the writer.
-    pub(crate) left: tokio::sync::watch::Sender<Option<Left>>,
+    left: tokio::sync::watch::Sender<Option<Left>>,
     /// Whether the last attempt to get a data directory used the archive.
-    pub(crate) has_seeded: AtomicBool,
+    has_seeded: AtomicBool,
     /// See [`head::host`].
     host: OnceLock<Option<String>>,
     /// The source of quorum tables, once this node has opened its store.
@@ -92,6 +96,24 @@ pub struct Backups {
 }
 
 impl Backups {
+    pub(crate) fn new(node: &Arc<Node>, fitness: &Arc<Checks>) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            fitness: Arc::clone(fitness),
+            archiving: Mutex::default(),
+            hurry: Notify::default(),
+            taken: Mutex::default(),
+            damaged: Mutex::default(),
+            damage_list: tokio::sync::Mutex::default(),
+            asks: Arc::default(),
+            coverage: Mutex::default(),
+            left: tokio::sync::watch::Sender::default(),
+            has_seeded: AtomicBool::default(),
+            host: OnceLock::default(),
+            tables: OnceLock::default(),
+        })
+    }
+
     /// This writer's progress in archiving; `None` without an archive to write to. `released` is
     /// the WAL that satisfies the commit rule.
     pub fn archived(&self, term: Term, released: Quorum) -> Option<Archived> {
@@ -141,15 +163,15 @@ fn fingerprint(bytes: impl IntoIterator<Item = u8>) -> u32 {
 }
 
 /// Runs until the process ends.
-pub async fn run(node: Arc<Node>) {
-    let Some(database) = node.parts.database.clone() else { return };
-    quorate_tasks::spawn("archiver", archive::run(Arc::clone(&node), Arc::clone(&database)));
-    quorate_tasks::spawn("archive-head", head::run(Arc::clone(&node)));
-    quorate_tasks::spawn("archive-document", document::run(Arc::clone(&node)));
-    quorate_tasks::spawn("archive-expiry", expire::run(Arc::clone(&node)));
-    quorate_tasks::spawn("archive-coverage", coverage::run(Arc::clone(&node)));
-    quorate_tasks::spawn("archive-access", standby_access::run(Arc::clone(&node)));
-    take::run(node).await;
+pub async fn run(backups: Arc<Backups>) {
+    let Some(database) = backups.node.parts.database.clone() else { return };
+    quorate_tasks::spawn("archiver", archive::run(Arc::clone(&backups), Arc::clone(&database)));
+    quorate_tasks::spawn("archive-head", head::run(Arc::clone(&backups)));
+    quorate_tasks::spawn("archive-document", document::run(Arc::clone(&backups)));
+    quorate_tasks::spawn("archive-expiry", expire::run(Arc::clone(&backups)));
+    quorate_tasks::spawn("archive-coverage", coverage::run(Arc::clone(&backups)));
+    quorate_tasks::spawn("archive-access", standby_access::run(Arc::clone(&backups)));
+    take::run(backups).await;
 }
 
 /// Why the archive could not be used.
@@ -201,16 +223,16 @@ pub(crate) async fn apart<T: Send + 'static>(
 
 /// Runs an operator's request that reads the archive. Fails if the archive does not answer.
 async fn asked<T: Send + 'static>(
-    node: &Node,
+    backups: &Backups,
     work: impl FnOnce() -> Result<T, quorate_backup::Error> + Send + 'static,
 ) -> Result<T, String> {
-    let me = node.parts.me;
+    let me = backups.node.parts.me;
     let silent = || {
         format!(
             "the archive does not answer on {me}: check {me}'s mount or network, then try again"
         )
     };
-    let ask = Arc::clone(&node.backups.asks);
+    let ask = Arc::clone(&backups.asks);
     // One more is the node's own.
     if Arc::strong_count(&ask) > ARCHIVE_ASKS_MAX + 1 {
         return Err(silent());
@@ -227,13 +249,13 @@ async fn asked<T: Send + 'static>(
 }
 
 /// This node's report on its part in the backups.
-pub(crate) fn facts(node: &Node, state: &State) -> BackupFacts {
+pub(crate) fn facts(backups: &Backups, state: &State) -> BackupFacts {
     let has_archive = state.documents.back().is_some_and(|v| v.document.archive.to.is_some());
-    let failed = node.backups.progress().filter(|progress| progress.step == Step::Failed);
+    let failed = backups.progress().filter(|progress| progress.step == Step::Failed);
     BackupFacts {
-        host: head::host(node).filter(|_| has_archive),
+        host: head::host(backups).filter(|_| has_archive),
         failed: failed.map(|progress| progress.backup),
-        damaged: lock(&node.backups.damaged).clone(),
+        damaged: lock(&backups.damaged).clone(),
     }
 }
 
@@ -259,35 +281,35 @@ pub fn copier(node: &Node) -> Option<(NodeId, Copying)> {
 ///
 /// # Errors
 /// One sentence about why the archive cannot be read.
-pub async fn report(node: &Node) -> Result<BackupsReport, String> {
-    let report = match read_report(node).await {
+pub async fn report(backups: &Backups) -> Result<BackupsReport, String> {
+    let node = &backups.node;
+    let report = match read_report(backups).await {
         Err(_) if is_beginning(node) => {
             let began = clock::now();
             while is_beginning(node) && clock::now().since(began) < ARCHIVE_BEGIN_WAIT {
                 tokio::time::sleep(CYCLE).await;
             }
-            read_report(node).await.map_err(|error| match is_beginning(node) {
+            read_report(backups).await.map_err(|error| match is_beginning(node) {
                 true => format!("no writer has opened the archive yet: try again. Cause: {error}"),
                 false => error,
             })?
         }
         read => read?,
     };
-    let status = node.status();
-    let word = status.writer.and_then(|writer| status.nodes.get(&writer)?.status.as_ref());
+    let (writer, word, standing) = of_writer(node);
     Ok(BackupsReport {
-        writer: status.writer,
-        archived: word.and_then(|word| word.writer.as_ref()?.archived.clone()),
+        writer,
+        archived: word.and_then(|word| word.writer?.archived),
         copies: copier(node).map(|(name, _)| name),
-        drill: status.backups.and_then(|standing| standing.drill),
+        drill: standing.and_then(|standing| standing.drill),
         ..report
     })
 }
 
-async fn read_report(node: &Node) -> Result<BackupsReport, String> {
-    let (place, state) = (Place::of(node)?, node.parts.consensus.state());
-    check_own(node)?;
-    asked(node, move || {
+async fn read_report(backups: &Backups) -> Result<BackupsReport, String> {
+    let (place, state) = (Place::of(&backups.node)?, backups.node.parts.consensus.state());
+    check_own(backups)?;
+    asked(backups, move || {
         let store = place.open()?;
         let catalog = quorate_backup::catalog(&*store)?.of_cluster(&*store, &state.authority)?;
         archive_report(&*store, &catalog)
@@ -300,7 +322,20 @@ fn is_beginning(node: &Node) -> bool {
     let is_unchecked = |it: Standing| {
         it.coverage.is_none() && it.archived.is_none_or(|archived| archived.error.is_none())
     };
-    node.status().backups.is_some_and(is_unchecked)
+    let (_, _, standing) = of_writer(node);
+    standing.is_some_and(is_unchecked)
+}
+
+/// The writer, its last status, and the state of the backups, as `quorate status` shows them.
+fn of_writer(node: &Node) -> (Option<NodeId>, Option<NodeStatus>, Option<Standing>) {
+    let is_led = node.parts.consensus.status().leader.is_some();
+    node.with_view(|view| {
+        let (state, writer) = (view.state, observed::writer(view, is_led));
+        let member = writer.filter(|writer| state.nodes.contains_key(writer));
+        let status = member.and_then(|writer| observed::word(view, writer));
+        let word = writer.and_then(|_| observed::writer_word(view));
+        (writer, status, standing(state, word).filter(|_| state.lead.leads()))
+    })
 }
 
 /// What an archive tells without its cluster. Blocks for as long as the store does.
@@ -333,11 +368,11 @@ pub fn archive_report(
 ///
 /// # Errors
 /// One sentence about the failure.
-pub async fn keep(node: &Node, id: BackupId, kept: Option<Kept>) -> Result<(), String> {
-    let place = writable(node, ARCHIVE_FLUSH_WAIT).await?;
+pub async fn keep(backups: &Backups, id: BackupId, kept: Option<Kept>) -> Result<(), String> {
+    let place = writable(backups, ARCHIVE_FLUSH_WAIT).await?;
     let kept = kept.map(|kept| serde_json::to_vec_pretty(&kept)).transpose();
     let kept = kept.map_err(|e| e.to_string())?;
-    let is_there = asked(node, move || {
+    let is_there = asked(backups, move || {
         let store = place.open()?;
         let there = has_record(&*store, id)?;
         // These names do not depend on the size of a segment.

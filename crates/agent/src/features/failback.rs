@@ -26,7 +26,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                 tracing::info!("{text}");
                 let because = Because::new("op-switchover", text);
                 let note = Change::Note { kind: "failback".to_owned(), because };
-                crate::features::slots::record(&node, note).await;
+                node.record(note).await;
             }
             Err(why) => tracing::warn!(%target, why, "cannot fail back now: trying again later"),
         }

@@ -16,8 +16,8 @@ use crate::shared::limits::{
 };
 
 /// The results of this node's checks.
-#[derive(Debug, Default)]
 pub struct Checks {
+    node: Arc<Node>,
     known: Mutex<Known>,
     rounds: tokio::sync::Mutex<Rounds>,
 }
@@ -36,6 +36,14 @@ struct Known {
 }
 
 impl Checks {
+    pub(crate) fn new(node: &Arc<Node>) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            known: Mutex::default(),
+            rounds: tokio::sync::Mutex::default(),
+        })
+    }
+
     pub(crate) fn set_archive_error(&self, error: Option<String>) {
         self.lock().archive_error = error;
     }
@@ -65,15 +73,15 @@ impl Checks {
 }
 
 /// What the databases need from a host, also those that were just created.
-pub async fn needs(node: &Node) -> HostCheck {
-    if let Some(database) = &node.parts.database
+pub async fn needs(checks: &Checks) -> HostCheck {
+    if let Some(database) = &checks.node.parts.database
         && let Some(start) = start_of(database)
     {
         let round =
-            async { Box::pin(node.fitness.rounds.lock().await.check(node, database, start)).await };
+            async { Box::pin(checks.rounds.lock().await.check(checks, database, start)).await };
         let _ = timeout(FITNESS_JOIN_WAIT, round).await;
     }
-    node.fitness.lock().all.clone()
+    checks.lock().all.clone()
 }
 
 /// Tells the running server from earlier ones.
@@ -82,7 +90,8 @@ fn start_of(database: &Database) -> Option<u64> {
 }
 
 /// Runs until the process ends.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(crate) async fn run(checks: Arc<Checks>) {
+    let node = &checks.node;
     let Some(database) = node.parts.database.clone() else { return };
     let mut facts = database.probes.facts();
     // A change of writer is when the result matters most.
@@ -92,12 +101,12 @@ pub(crate) async fn run(node: Arc<Node>) {
         let start = start_of(&database);
         let mut has_new_failure = false;
         if let Some(start) = start {
-            let mut rounds = node.fitness.rounds.lock().await;
-            Box::pin(rounds.check(&node, &database, start)).await;
+            let mut rounds = checks.rounds.lock().await;
+            Box::pin(rounds.check(&checks, &database, start)).await;
             has_new_failure = rounds.failures.values().any(|it| !it.is_repeated);
         }
-        let own = node.fitness.report(&database);
-        let is_settled = !own.is_checking && record_baseline(&node, &own).await && !has_new_failure;
+        let own = checks.report(&database);
+        let is_settled = !own.is_checking && record_baseline(node, &own).await && !has_new_failure;
         let restarted = async {
             while start_of(&database).is_none_or(|now| Some(now) == start) {
                 // `database` holds the sender.
@@ -156,23 +165,23 @@ struct Failure {
 }
 
 impl Rounds {
-    async fn check(&mut self, node: &Node, database: &Database, start: u64) {
+    async fn check(&mut self, checks: &Checks, database: &Database, start: u64) {
         let admin = &database.admin;
         if self.start != Some(start) {
             let results = std::mem::take(&mut self.results);
             *self = Self { results, start: Some(start), ..Self::default() };
         }
         // In parallel, because a winner's clients may be waiting.
-        tokio::join!(describe_host(node, admin, start), self.open(node, admin, start));
+        tokio::join!(describe_host(checks, admin, start), self.open(checks, admin, start));
         // A server that has stopped fails every check.
         if start_of(database) == Some(start) {
-            self.publish(&mut node.fitness.lock());
-            node.wake.notify_one();
+            self.publish(&mut checks.lock());
+            checks.node.wake.notify_one();
         }
     }
 
     /// Opens the databases that have failed or that this server has not opened yet, and a few others.
-    async fn open(&mut self, node: &Node, admin: &Admin, start: u64) {
+    async fn open(&mut self, checks: &Checks, admin: &Admin, start: u64) {
         let Some(names) = self.note(None, admin.databases_to_check().await) else { return };
         self.has_listed = true;
         let existing: BTreeSet<_> = names.iter().collect();
@@ -182,7 +191,8 @@ impl Rounds {
             self.due.clone_from(&names);
         }
         let turn = self.due.split_off(self.due.len().saturating_sub(FITNESS_DATABASES));
-        let preloaded = preloaded_libraries(&node.parts.consensus.state().document().postgresql);
+        let preloaded =
+            preloaded_libraries(&checks.node.parts.consensus.state().document().postgresql);
         // A repaired defect must not count until its database's turn. One that is found again needs
         // no further proof.
         let mut confirmed = BTreeSet::new();
@@ -204,7 +214,7 @@ impl Rounds {
             let result = attempt.await;
             if let Some(check) = self.note(key, result) {
                 confirmed.extend(check.defects.iter().cloned());
-                note_defects(node, &check.defects);
+                note_defects(checks, &check.defects);
                 self.results.insert(name.clone(), (start, check));
             }
         }
@@ -251,22 +261,22 @@ impl Rounds {
 
 /// Reports the host's software once for each start. If it equals the writer's, nobody waits for the
 /// databases.
-async fn describe_host(node: &Node, admin: &Admin, start: u64) {
-    let is_known = node.fitness.lock().software.as_ref().is_some_and(|(of, _)| *of == start);
+async fn describe_host(checks: &Checks, admin: &Admin, start: u64) {
+    let is_known = checks.lock().software.as_ref().is_some_and(|(of, _)| *of == start);
     if !is_known && let Some(software) = admin.host_software().await {
-        node.fitness.lock().software = Some((start, software));
-        node.wake.notify_one();
+        checks.lock().software = Some((start, software));
+        checks.node.wake.notify_one();
     }
 }
 
 /// A defect counts at once, however long the other databases take.
-fn note_defects(node: &Node, defects: &BTreeSet<Defect>) {
+fn note_defects(checks: &Checks, defects: &BTreeSet<Defect>) {
     for defect in defects {
-        let is_new = node.fitness.lock().all.defects.insert(defect.clone());
+        let is_new = checks.lock().all.defects.insert(defect.clone());
         if is_new {
             tracing::info!(
                 rule = "fitness",
-                defect = defect.sentence(node.parts.me),
+                defect = defect.sentence(checks.node.parts.me),
                 "checked the host"
             );
         }

@@ -11,7 +11,6 @@
 pub mod archive;
 pub mod call;
 mod copy;
-mod documents;
 mod feed;
 pub mod foreign;
 pub(crate) mod give;
@@ -20,6 +19,7 @@ mod limits;
 pub mod login;
 pub mod mirror;
 mod notice;
+mod older_releases;
 mod serve;
 mod slots;
 mod status;
@@ -28,17 +28,16 @@ mod watch;
 use std::sync::Arc;
 
 pub use copy::own_copy;
-pub(crate) use copy::{clone, copy_target};
+pub(crate) use copy::{clone, writer_target};
 pub(crate) use feed::FromSource;
 pub use knowledge::{Following, Services};
-pub use serve::{is_older, serve};
+pub use older_releases::is_older;
+pub use serve::serve;
 pub use watch::look_now;
 
-use crate::node::Node;
-
 /// Starts the background tasks.
-pub fn start(node: &Arc<Node>) {
-    quorate_tasks::spawn("follow-watch", watch::run(Arc::clone(node)));
-    quorate_tasks::spawn("follow-notice", notice::run(Arc::clone(node)));
-    quorate_tasks::spawn("follow-mirror", mirror::run(Arc::clone(node)));
+pub fn start(following: &Arc<Following>) {
+    quorate_tasks::spawn("follow-watch", watch::run(Arc::clone(following)));
+    quorate_tasks::spawn("follow-notice", notice::run(Arc::clone(following)));
+    quorate_tasks::spawn("follow-mirror", mirror::run(Arc::clone(following)));
 }

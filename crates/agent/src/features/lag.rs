@@ -17,11 +17,13 @@ use quorate_replication::{Lagging, Positions};
 use quorate_tasks::tick;
 use tokio::time::Instant;
 
+use crate::features::follow::Following;
 use crate::node::{Node, wall_millis};
 
 /// The lag of every standby.
-#[derive(Debug, Default)]
 pub struct Lags {
+    node: Arc<Node>,
+    following: Arc<Following>,
     judged: Mutex<Judged>,
     histories: Mutex<BTreeMap<NodeId, History>>,
 }
@@ -35,6 +37,15 @@ struct Judged {
 }
 
 impl Lags {
+    pub(crate) fn new(node: &Arc<Node>, following: &Arc<Following>) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            following: Arc::clone(following),
+            judged: Mutex::default(),
+            histories: Mutex::default(),
+        })
+    }
+
     /// The lags that this node measured last as the writer of a term.
     pub fn judged(&self, term: Term) -> BTreeMap<NodeId, Lag> {
         let judged = lock(&self.judged);
@@ -42,15 +53,15 @@ impl Lags {
     }
 
     /// The same lags, measured now. Whether a contract is broken is from the last regular check.
-    pub fn now(&self, node: &Node, term: Term) -> BTreeMap<NodeId, Lag> {
+    pub fn now(&self, term: Term) -> BTreeMap<NodeId, Lag> {
         let mut lags = self.judged(term);
-        let fresh = lagging(node, term, lags.keys().copied()).unwrap_or_default();
+        let fresh = lagging(&self.node, term, lags.keys().copied()).unwrap_or_default();
         for (name, lagging) in fresh {
             if let Some(lag) = lags.get_mut(&name) {
                 *lag = to_lag(&lagging, lag.broken_ms);
             }
         }
-        add_hops(&mut lags, |name| node.parts.health.status_of(name)?.upstream);
+        add_hops(&mut lags, |name| self.node.parts.health.status_of(name)?.upstream);
         lags
     }
 
@@ -68,7 +79,8 @@ impl Lags {
 
     /// Measures the lag of every standby, and checks its contract. Returns whether a contract was
     /// broken or is kept again.
-    fn judge(&self, node: &Node, term: Term, now: Moment) -> bool {
+    fn judge(&self, term: Term, now: Moment) -> bool {
+        let node = &self.node;
         let state = node.parts.consensus.state();
         let document = state.document();
         let standbys = state.data_nodes().filter(|n| *n != node.parts.me);
@@ -96,7 +108,8 @@ impl Lags {
     }
 
     /// Stores the lags that the writer reports, or in a follower those behind the leader.
-    fn remember(&self, node: &Node) {
+    fn remember(&self) {
+        let node = &self.node;
         let state = node.parts.consensus.state();
         let health = &node.parts.health;
         let is_heard = |w: &NodeId| {
@@ -110,7 +123,7 @@ impl Lags {
             None => {
                 let statuses = health.peers().into_values().filter_map(|peer| peer.status);
                 statuses
-                    .filter_map(|s| Some((s.node, node.following.node_lag(&state, &s)?)))
+                    .filter_map(|s| Some((s.node, self.following.node_lag(&state, &s)?)))
                     .collect()
             }
         };
@@ -192,7 +205,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Runs until the process ends.
-pub async fn run(node: Arc<Node>) {
+pub async fn run(lags: Arc<Lags>) {
+    let node = &lags.node;
     let (finest, _) = LAG_LEVELS[0];
     let mut reigning = node.reigning.subscribe();
     let mut released = node.parts.aggregator.watch();
@@ -201,13 +215,13 @@ pub async fn run(node: Arc<Node>) {
     loop {
         let now = clock::now();
         let reign = reigning.borrow_and_update().as_ref().map(|r| r.term);
-        if reign.is_some_and(|term| node.lags.judge(&node, term, now)) {
+        if reign.is_some_and(|term| lags.judge(term, now)) {
             // Reported at once, as gateways act on it.
             node.wake.notify_one();
         }
         if Instant::now() >= remember_at {
             remember_at = tick(finest).deadline();
-            node.lags.remember(&node);
+            lags.remember();
         }
         if released.borrow_and_update().has_changed() {
             idle.interrupt();

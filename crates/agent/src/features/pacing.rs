@@ -14,7 +14,8 @@ use quorate_replication::Commits;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::features::slots::record;
+use crate::features::lag::Lags;
+use crate::hooks::Pacer;
 use crate::node::Node;
 use crate::shared::limits::{IDLE_DECIDE_EVERY, PACING_EVENT_EVERY};
 
@@ -33,21 +34,26 @@ pub(crate) struct Pacing {
     report: watch::Sender<ReplayReport>,
 }
 
-impl Pacing {
-    /// Starts the controller's task.
-    pub(crate) fn start(node: &Arc<Node>, term: Term) -> (Arc<Self>, JoinHandle<()>) {
-        let pacing = Arc::<Self>::default();
-        let task = quorate_tasks::spawn("pacing", Arc::clone(&pacing).run(Arc::clone(node), term));
-        (pacing, task)
-    }
-
-    pub(crate) fn report(&self) -> ReplayReport {
+impl Pacer for Pacing {
+    fn report(&self) -> ReplayReport {
         self.report.borrow().clone()
     }
 
-    /// Slows writes until the backlogs are gone, for as long as the receiver lives.
-    pub(crate) fn clear_backlogs(&self) -> watch::Receiver<ReplayReport> {
+    fn clear_backlogs(&self) -> watch::Receiver<ReplayReport> {
         self.report.subscribe()
+    }
+}
+
+impl Pacing {
+    /// Starts the controller's task.
+    pub(crate) fn start(
+        node: &Arc<Node>,
+        lags: &Arc<Lags>,
+        term: Term,
+    ) -> (Arc<dyn Pacer>, JoinHandle<()>) {
+        let pacing = Arc::<Self>::default();
+        let run = Arc::clone(&pacing).run(Arc::clone(node), Arc::clone(lags), term);
+        (pacing, quorate_tasks::spawn("pacing", run))
     }
 
     /// Notes which process runs which transaction, for as long as writes are paced. The WAL names no
@@ -62,7 +68,7 @@ impl Pacing {
         }
     }
 
-    async fn run(self: Arc<Self>, node: Arc<Node>, term: Term) {
+    async fn run(self: Arc<Self>, node: Arc<Node>, lags: Arc<Lags>, term: Term) {
         let commits = node.reigning.borrow().as_ref().and_then(|reign| reign.commits.clone());
         let (mut controller, mut looked) = (Controller::default(), clock::now());
         let mut noted = None;
@@ -77,7 +83,7 @@ impl Pacing {
             let written = commits.as_ref().and_then(|it| it.take_origins());
             let step = now.since(std::mem::replace(&mut looked, now));
             let written = (written.unwrap_or(UNKNOWN_ORIGINS), step);
-            let report = controller.observe(&samples(&node, term), written, goal);
+            let report = controller.observe(&samples(&node, &lags, term), written, goal);
             let pace = report.pace;
             node.parts.aggregator.delay_commits(pace.commit_ms);
             if self.report.send_replace(report).pace != pace {
@@ -100,8 +106,8 @@ impl Pacing {
 }
 
 /// The standbys that stream, and may become the writer.
-fn samples(node: &Node, term: Term) -> BTreeMap<NodeId, Sample> {
-    let (document, lags) = (node.parts.consensus.state().document(), node.lags.now(node, term));
+fn samples(node: &Node, lags: &Lags, term: Term) -> BTreeMap<NodeId, Sample> {
+    let (document, lags) = (node.parts.consensus.state().document(), lags.now(term));
     let links = node.parts.aggregator.snapshot().links.into_iter();
     let links = links.filter(|(name, _)| document.node(*name).counts(document.timing));
     let samples = links.filter_map(|(name, heard)| {
@@ -124,13 +130,5 @@ async fn note(node: Arc<Node>) {
                 write most";
     tracing::info!("{text}");
     let because = Because::new("pacing", text);
-    record(&node, Change::Note { kind: "writes-paced".to_owned(), because }).await;
-}
-
-impl Node {
-    /// What the present writer has last reported about its standbys' replay.
-    pub fn replay_report(&self) -> Option<ReplayReport> {
-        let writer = self.parts.consensus.state().authority.writer?;
-        Some(self.parts.health.status_of(writer)?.writer?.replay)
-    }
+    node.record(Change::Note { kind: "writes-paced".to_owned(), because }).await;
 }

@@ -11,41 +11,50 @@ use quorate_core::region::{RegionReport, RegionSummary, RegionsSpec, slot_of};
 use quorate_core::slots::{DiskLevel, DropPolicy, SlotChange, SlotSpec};
 use quorate_core::state::Change;
 use quorate_core::status::WriterStatus;
-use quorate_core::{Lsn, NodeId, Term};
+use quorate_core::{Lsn, Term};
 use quorate_regions::{Admin, Cluster, Error, Home, Region};
 use tokio::time::sleep;
 
 use crate::database::Database;
-use crate::features::slots::{gaps, unjudged};
-use crate::node::Node;
+use crate::features::slots::{Slots, gaps, unjudged};
 use crate::node::while_writer::{Turn, WriterWork, while_writer};
+use crate::node::{Node, Reigning};
 use crate::shared::limits::REGION_LOOK;
-use crate::term::reign::Reigning;
 
 mod commands;
+mod older_releases;
 
 pub use commands::{
     add_schemas, admin, check_schemas, check_tables, create, discard, join, parked, report,
     resolve, running, token,
 };
-
-/// The first storage format whose nodes open a sealed password.
-const SEAL_FORMAT: u32 = 5;
+use older_releases::{SEAL_FORMAT, older_node};
 
 const SLOTS: &str = "keep the slots of the other regions";
 
 /// This node's work for its region.
-#[derive(Default)]
-pub struct Regions(Mutex<Option<Arc<Region>>>);
+pub struct Regions {
+    node: Arc<Node>,
+    slots: Arc<Slots>,
+    running: Mutex<Option<Arc<Region>>>,
+}
 
 impl Regions {
+    pub(crate) fn new(node: &Arc<Node>, slots: &Arc<Slots>) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            slots: Arc::clone(slots),
+            running: Mutex::default(),
+        })
+    }
+
     /// The region's state, while this node is its writer.
     pub fn report(&self) -> Option<RegionReport> {
         self.lock().as_ref().map(|region| region.report())
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Arc<Region>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -56,52 +65,49 @@ impl std::fmt::Debug for Regions {
 }
 
 /// The cluster of a writer in one term.
-struct Writer(Arc<Node>, Term);
+struct Writer {
+    node: Arc<Node>,
+    slots: Arc<Slots>,
+    term: Term,
+}
 
 impl Cluster for Writer {
     fn spec(&self) -> RegionsSpec {
-        let state = self.0.parts.consensus.state();
+        let state = self.node.parts.consensus.state();
         state.documents.back().map(|newest| newest.document.regions.clone()).unwrap_or_default()
     }
 
     fn gateways(&self) -> Vec<String> {
-        gateways(&self.0)
+        gateways(&self.node)
     }
 
     fn held(&self) -> Option<Lsn> {
-        let released = *self.0.parts.aggregator.watch().borrow();
-        released.flush.filter(|_| released.term == self.1)
+        let released = *self.node.parts.aggregator.watch().borrow();
+        released.flush.filter(|_| released.term == self.term)
     }
 
     fn is_disk_full(&self) -> bool {
-        self.0.slots.disk().is_some_and(|disk| disk.level == DiskLevel::Full)
+        self.slots.disk().is_some_and(|disk| disk.level == DiskLevel::Full)
     }
 
     fn secrets(&self) -> Vec<String> {
-        self.0.parts.consensus.state().unsealing_keys().map(str::to_owned).collect()
+        self.node.parts.consensus.state().unsealing_keys().map(str::to_owned).collect()
     }
 
     fn opens_seals(&self) -> bool {
-        !self.0.parts.consensus.state().ca.key.is_empty()
-            && older_node(&self.0, SEAL_FORMAT).is_none()
+        !self.node.parts.consensus.state().ca.key.is_empty()
+            && older_node(&self.node, SEAL_FORMAT).is_none()
     }
 
     fn follows_schemas(&self) -> bool {
-        older_node(&self.0, WHOLE_SCHEMAS_FORMAT).is_none()
+        older_node(&self.node, WHOLE_SCHEMAS_FORMAT).is_none()
     }
 
     fn runs_one_release(&self) -> bool {
-        let peers = self.0.parts.health.peers();
+        let peers = self.node.parts.health.peers();
         let mut known = peers.values().filter_map(|peer| peer.status.as_ref());
         known.all(|status| status.version == env!("CARGO_PKG_VERSION"))
     }
-}
-
-/// Another node that is not known to read a storage format.
-fn older_node(node: &Node, wanted: u32) -> Option<NodeId> {
-    let (state, peers) = (node.parts.consensus.state(), node.parts.health.peers());
-    let format = |name: &NodeId| Some(peers.get(name)?.status.as_ref()?.format);
-    state.nodes.keys().copied().find(|name| *name != node.parts.me && format(name) < Some(wanted))
 }
 
 /// The region as its writer reports it. `None`: the cluster is no region.
@@ -112,13 +118,16 @@ pub(crate) fn summary(document: &Document, writer: Option<&WriterStatus>) -> Opt
 }
 
 /// Runs until the process ends.
-pub async fn run(node: Arc<Node>) {
-    let Some(database) = node.parts.database.clone() else { return };
-    while_writer(node, Exchange(database)).await;
+pub async fn run(regions: Arc<Regions>) {
+    let Some(database) = regions.node.parts.database.clone() else { return };
+    while_writer(Arc::clone(&regions.node), Exchange { regions, database }).await;
 }
 
 /// The exchange of changes with other regions.
-struct Exchange(Arc<Database>);
+struct Exchange {
+    regions: Arc<Regions>,
+    database: Arc<Database>,
+}
 
 /// A region and its database.
 #[derive(PartialEq)]
@@ -130,7 +139,7 @@ struct Place {
 impl WriterWork for Exchange {
     type Plan = Place;
 
-    fn plan(node: &Node, _: &Reigning) -> Option<Place> {
+    fn plan(node: &Node, _: &Reigning, (): &()) -> Option<Place> {
         let state = node.parts.consensus.state();
         let spec = &state.documents.back()?.document.regions;
         let (name, database) = (spec.name.clone()?, spec.database.clone()?);
@@ -140,10 +149,11 @@ impl WriterWork for Exchange {
 
     async fn work(&mut self, turn: Turn<Place>) {
         let node = Arc::clone(&turn.node);
-        let home = home(&node, &self.0, &turn.plan.name, &turn.plan.database);
-        let cluster = Box::new(Writer(Arc::clone(&node), turn.term));
+        let home = home(&node, &self.database, &turn.plan.name, &turn.plan.database);
+        let slots = Arc::clone(&self.regions.slots);
+        let cluster = Box::new(Writer { node, slots, term: turn.term });
         let region = Arc::new(Region::new(home.clone(), cluster));
-        *node.regions.lock() = Some(Arc::clone(&region));
+        *self.regions.lock() = Some(Arc::clone(&region));
         // Large transactions keep their thread busy, which must not delay heartbeats.
         let worked = tokio::task::spawn_blocking(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -162,7 +172,7 @@ impl WriterWork for Exchange {
             tracing::error!(%error, "replication between regions failed, trying again");
             sleep(REGION_LOOK).await;
         }
-        *node.regions.lock() = None;
+        *self.regions.lock() = None;
     }
 
     fn rest(&mut self, _: &Node) {}

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_api::slots::SlotsReport;
 use quorate_core::because::Because;
+use quorate_core::candidates::candidates;
 use quorate_core::finding::Finding;
 use quorate_core::lag::{History, Point};
 use quorate_core::limits::{DISK_HAND_OVER_RETRY, LAG_LEVELS, SLOTS_ADOPTED_MAX, SLOTS_EVERY};
@@ -20,12 +21,14 @@ use quorate_core::slots::{
     SlotsSummary, ending, hand_over, look,
 };
 use quorate_core::state::{Change, State, WallMillis};
-use quorate_core::{Answer, Lsn, Moment, NodeId, Term};
+use quorate_core::{Answer, Lsn, Moment, Term, observed};
 use quorate_link::clock;
 use quorate_postgres::SlotEnded;
 use tokio::time::timeout;
 
 use crate::database::Database;
+use crate::features::follow::Following;
+use crate::features::symptoms::Reported;
 use crate::node::{Node, wall_millis};
 use crate::shared::limits::SLOT_END_WAIT;
 
@@ -38,8 +41,12 @@ pub(crate) mod wal_retention;
 pub use carriers::carriers;
 
 /// The slots of this node, as the loop found them last.
-#[derive(Debug, Default)]
 pub struct Slots {
+    node: Arc<Node>,
+    following: Arc<Following>,
+    symptoms: Arc<Reported>,
+    /// Lets logical slots continue after a change of writer.
+    pub(crate) anchor: anchor::Anchor,
     found: Mutex<Found>,
     /// The positions of adopted slots' consumers, as the writer of a term reported them last.
     remembered: Mutex<(Term, BTreeMap<String, Lsn>)>,
@@ -58,6 +65,22 @@ struct Found {
 }
 
 impl Slots {
+    pub(crate) fn new(
+        node: &Arc<Node>,
+        following: &Arc<Following>,
+        symptoms: &Arc<Reported>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            following: Arc::clone(following),
+            symptoms: Arc::clone(symptoms),
+            anchor: anchor::Anchor::default(),
+            found: Mutex::default(),
+            remembered: Mutex::default(),
+            histories: Mutex::default(),
+        })
+    }
+
     /// The summary that heartbeats have while this node is the writer of a term.
     pub fn summary(&self, term: Term) -> SlotsSummary {
         let found = lock(&self.found);
@@ -78,11 +101,11 @@ impl Slots {
     }
 
     /// Everything about this node's slots.
-    pub fn report(&self, node: &Node) -> SlotsReport {
-        let state = node.parts.consensus.state();
+    pub fn report(&self) -> SlotsReport {
+        let state = self.node.parts.consensus.state();
         let document = state.document();
         // Before `found` is locked below: this locks it, too.
-        let carried = carriers(node, &document);
+        let carried = carriers(self, &document);
         // The time for which every check is remembered. Older lags are from a former term as the
         // writer.
         let from =
@@ -103,7 +126,7 @@ impl Slots {
         let mut absent = document.slots.clone();
         absent.retain(|name, _| found.standings.iter().all(|s| s.slot.name != *name));
         SlotsReport {
-            node: node.parts.me,
+            node: self.node.parts.me,
             writer,
             end: found.end,
             disk: found.disk.clone(),
@@ -133,10 +156,10 @@ impl Slots {
     }
 
     /// Stores the positions that the writer reports: this node may be the next writer.
-    fn remember(&self, node: &Node) {
-        let state = node.parts.consensus.state();
-        let is_standby = state.authority.writer != Some(node.parts.me);
-        let Some(word) = writer_slots(node, &state).filter(|_| is_standby) else { return };
+    fn remember(&self) {
+        let state = self.node.parts.consensus.state();
+        let is_standby = state.authority.writer != Some(self.node.parts.me);
+        let Some(word) = writer_slots(self, &state).filter(|_| is_standby) else { return };
         let term = state.authority.term;
         let mut remembered = lock(&self.remembered);
         if term > remembered.0 {
@@ -149,15 +172,15 @@ impl Slots {
 }
 
 /// The writer's last summary of its slots. A summary from another term is ignored.
-fn writer_slots(node: &Node, state: &State) -> Option<SlotsSummary> {
+fn writer_slots(slots: &Slots, state: &State) -> Option<SlotsSummary> {
     if !state.lead.leads() {
-        return node.following.leaders_slots(state);
+        return slots.following.leaders_slots(state);
     }
     let (writer, term) = (state.authority.writer?, state.authority.term);
-    if writer == node.parts.me {
-        return Some(node.slots.summary(term));
+    if writer == slots.node.parts.me {
+        return Some(slots.summary(term));
     }
-    let status = node.parts.health.status_of(writer)?.writer?;
+    let status = slots.node.parts.health.status_of(writer)?.writer?;
     (status.term == term).then_some(status.slots)
 }
 
@@ -181,12 +204,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Runs until the process ends.
-pub async fn run(node: Arc<Node>) {
-    let Some(database) = node.parts.database.clone() else { return };
-    quorate_tasks::spawn("anchor", anchor::run(Arc::clone(&node), Arc::clone(&database)));
+pub async fn run(slots: Arc<Slots>) {
+    let Some(database) = slots.node.parts.database.clone() else { return };
+    quorate_tasks::spawn("anchor", anchor::run(Arc::clone(&slots), Arc::clone(&database)));
     let mut unprotected = carriers::Unprotected::default();
     let mut looker = Looker {
-        node,
+        slots: Arc::clone(&slots),
         database,
         guard: DiskGuard::default(),
         judge: None,
@@ -194,19 +217,18 @@ pub async fn run(node: Arc<Node>) {
         handed: None,
     };
     loop {
-        looker.node.slots.remember(&looker.node);
+        slots.remember();
         looker.look_at_disk().await;
         looker.look_at_slots().await;
-        let node = &looker.node;
-        let findings = unprotected.look(node, &node.parts.consensus.state());
-        lock(&node.slots.found).unprotected = findings;
-        let _ = timeout(SLOTS_EVERY, node.anchor.news.notified()).await;
+        let findings = unprotected.look(&slots, &slots.node.parts.consensus.state());
+        lock(&slots.found).unprotected = findings;
+        let _ = timeout(SLOTS_EVERY, slots.anchor.news.notified()).await;
     }
 }
 
 /// The state of the loop.
 struct Looker {
-    node: Arc<Node>,
+    slots: Arc<Slots>,
     database: Arc<Database>,
     guard: DiskGuard,
     /// Begins anew whenever this node becomes or stops being the writer: positions in another
@@ -220,29 +242,30 @@ struct Looker {
 
 impl Looker {
     async fn look_at_disk(&mut self) {
-        let (node, options) = (Arc::clone(&self.node), Arc::clone(&self.database.options));
+        let (symptoms, options) =
+            (Arc::clone(&self.slots.symptoms), Arc::clone(&self.database.options));
         // In a thread of its own: a stuck disk blocks this loop only.
         let asked = tokio::task::spawn_blocking(move || {
-            node.symptoms.set_inodes(quorate_postgres::inodes(&options));
+            symptoms.set_inodes(quorate_postgres::inodes(&options));
             (quorate_postgres::room(&options), quorate_postgres::reserved(&options))
         });
         let Ok((Ok(disk), reserve)) = asked.await else {
             // There is no data directory, or it is being replaced.
-            lock(&self.node.slots.found).disk = None;
+            lock(&self.slots.found).disk = None;
             self.full = None;
             return;
         };
-        let spec = self.node.parts.consensus.state().document().disk.clone();
+        let spec = self.slots.node.parts.consensus.state().document().disk.clone();
         let (standing, becomes) = self.guard.see(disk, reserve, &spec, clock::now());
         let level = standing.level;
         let because = standing.because.clone();
-        let before = lock(&self.node.slots.found).disk.replace(standing).map(|d| d.level);
+        let before = lock(&self.slots.found).disk.replace(standing).map(|d| d.level);
         if before.is_some_and(|before| before != level)
             || before.is_none() && level > DiskLevel::Fine
         {
             log_disk(level, &because);
             // Gateways act on it.
-            self.node.wake.notify_one();
+            self.slots.node.wake.notify_one();
         }
         self.full = (level == DiskLevel::Full).then(|| self.full.unwrap_or_else(clock::now));
         if !matches!(becomes, Reserve::Keep) {
@@ -280,9 +303,9 @@ impl Looker {
             return;
         }
         // Before the slots are read: each finished copy must be among them.
-        let state = self.node.parts.consensus.state();
-        let reign = self.node.serves(&state);
-        let restored = self.node.anchor.restored(state.authority.term);
+        let state = self.slots.node.parts.consensus.state();
+        let reign = self.slots.node.serves(&state);
+        let restored = self.slots.anchor.restored(state.authority.term);
         let seen = match self.database.admin.all_slots().await {
             Ok(seen) => seen,
             Err(e) => {
@@ -295,7 +318,7 @@ impl Looker {
             self.judge = Some((reign, Judge::default()));
         }
         let Some((_, judge)) = &mut self.judge else { return };
-        let disk = self.node.slots.disk();
+        let disk = self.slots.disk();
         let (standings, drops) = judge.see(&SlotView {
             slots: &seen.slots,
             specs: &of_upgrade::adopt(document.slots.clone(), &seen.slots),
@@ -307,9 +330,9 @@ impl Looker {
         });
         {
             if reign.is_some() {
-                self.node.slots.note(&standings, seen.end, wall_millis());
+                self.slots.note(&standings, seen.end, wall_millis());
             }
-            let mut found = lock(&self.node.slots.found);
+            let mut found = lock(&self.slots.found);
             (found.reign, found.end, found.standings) = (reign, seen.end, standings);
         }
         let Some(term) = reign else { return };
@@ -326,14 +349,14 @@ impl Looker {
 
     /// If this writer's disk is full, plans a switchover to a node with more space.
     async fn hand_over(&mut self, term: Term, state: &State, slots: &[Slot]) {
-        let (Some(since), Some(disk)) = (self.full, self.node.slots.disk()) else { return };
+        let (Some(since), Some(disk)) = (self.full, self.slots.disk()) else { return };
         let now = clock::now();
         let lately = self.handed.is_some_and(|at| now.since(at) < DISK_HAND_OVER_RETRY);
-        let status = self.node.status();
-        let others = status.candidates.iter().filter(|c| c.suits_switchover());
-        let disk_of = |node: &NodeId| status.nodes.get(node)?.status.as_ref()?.disk.clone();
-        let others: Vec<_> = others.map(|c| (c.node, disk_of(&c.node))).collect();
-        let ready: BTreeMap<_, _> = carriers(&self.node, &state.document())
+        let others: Vec<_> = self.slots.node.with_view(|view| {
+            let others = candidates(view).into_iter().filter(|c| c.suits_switchover());
+            others.map(|c| (c.node, observed::word(view, c.node).and_then(|it| it.disk))).collect()
+        });
+        let ready: BTreeMap<_, _> = carriers(&self.slots, &state.document())
             .into_iter()
             .map(|(name, carriers)| (name, carriers.ready()))
             .collect();
@@ -349,15 +372,15 @@ impl Looker {
         self.handed = Some(now);
         tracing::warn!(rule = because.rule, "{}", because.sentence);
         let kind = "disk-full".to_owned();
-        if record(&self.node, Change::Note { kind, because }).await {
-            record(&self.node, Change::PlanSwitchover { term, target: Some(target) }).await;
+        if self.slots.node.record(Change::Note { kind, because }).await {
+            self.slots.node.record(Change::PlanSwitchover { term, target: Some(target) }).await;
         }
     }
 
     /// Drops the slots whose end is recorded. An earlier process may have recorded it, and not
     /// dropped them.
     async fn end(&self, slots: &[Slot]) {
-        let state = self.node.parts.consensus.state();
+        let state = self.slots.node.parts.consensus.state();
         let mut dropped = false;
         for slot in ending(&state.slots, slots) {
             let name = &slot.name;
@@ -391,9 +414,9 @@ impl Looker {
         slots: &[Slot],
         restored: &BTreeMap<String, Option<Result<(), String>>>,
     ) {
-        let remembered = lock(&self.node.slots.remembered).1.clone();
+        let remembered = lock(&self.slots.remembered).1.clone();
         let steps = look(&GapView {
-            me: self.node.parts.me,
+            me: self.slots.node.parts.me,
             term,
             reigns: &state.authority.reigns,
             replaced: state.authority.replacement.map(|replacement| replacement.term),
@@ -416,7 +439,7 @@ impl Looker {
                 | SlotChange::Acknowledge { .. } => None,
             };
             // If this fails, the next check finds the same change again.
-            if record(&self.node, Change::Slot { change }).await
+            if self.slots.node.record(Change::Slot { change }).await
                 && let Some(because) = lost
             {
                 tracing::warn!(rule = because.rule, "{}", because.sentence);
@@ -436,13 +459,13 @@ impl Looker {
         let name = &slot.name;
         // An earlier attempt to drop it may have failed after this was recorded.
         if ending(&state.slots, std::slice::from_ref(slot)).is_empty()
-            && !self.node.parts.gate.is_draining()
+            && !self.slots.node.parts.gate.is_draining()
         {
             let before = state.slots.get(name).and_then(|r| r.gap.as_ref());
             let gap = Gap::dropped((name, spec), slot, end, GapCause::Budget, before);
-            let (name, node) = (name.clone(), self.node.parts.me);
-            record(&self.node, Change::Slot { change: SlotChange::Lost { name, term, node, gap } })
-                .await;
+            let (name, node) = (name.clone(), self.slots.node.parts.me);
+            let change = SlotChange::Lost { name, term, node, gap };
+            self.slots.node.record(Change::Slot { change }).await;
         }
     }
 }
@@ -453,21 +476,6 @@ fn log_disk(level: DiskLevel, because: &Because) {
         DiskLevel::Fine => tracing::info!(rule, "{}", because.sentence),
         DiskLevel::Low => tracing::warn!(rule, "{}", because.sentence),
         DiskLevel::Full => tracing::warn!(rule, "{}", because.sentence),
-    }
-}
-
-/// Proposes a change of the replicated state. Returns whether it was recorded.
-pub(crate) async fn record(node: &Node, change: Change) -> bool {
-    match node.propose(change).await {
-        Ok(Answer::Done) => true,
-        Ok(Answer::Refused { because }) => {
-            tracing::debug!(because, "the cluster's state rejected a change");
-            false
-        }
-        Err(e) => {
-            tracing::debug!(error = %e, "cannot record a change");
-            false
-        }
     }
 }
 

@@ -26,17 +26,11 @@ use processor_wait::ProcessorWait;
 #[derive(Debug, Default)]
 pub struct Reported {
     symptoms: Mutex<Symptoms>,
-    /// That of the whole cluster, from all reports.
-    slowness: Mutex<Slowness>,
 }
 
 impl Reported {
     fn lock(&self) -> MutexGuard<'_, Symptoms> {
         self.symptoms.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn slowness(&self) -> Slowness {
-        *self.slowness.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Stores why the gateway sends its clients on, `None` while it does not.
@@ -52,11 +46,11 @@ impl Reported {
 }
 
 /// Starts the thread, which runs until the process ends.
-pub(crate) fn start(node: Arc<Node>) -> std::io::Result<()> {
+pub(crate) fn start(node: Arc<Node>, reported: Arc<Reported>) -> std::io::Result<()> {
     let watch = move || {
         let mut watch = Watch::new();
         loop {
-            node.parts.health.set_symptoms(watch.look(&node));
+            node.parts.health.set_symptoms(watch.look(&node, &reported));
             share_slowness(&node);
             node.parts.health.check_idle();
             std::thread::sleep(quorate_tasks::until_tick(SYMPTOMS_EVERY));
@@ -70,7 +64,7 @@ pub(crate) fn start(node: Arc<Node>) -> std::io::Result<()> {
 fn share_slowness(node: &Node) {
     let (slowness, lateness) =
         (node.with_view(Slowness::of), node.parts.health.symptoms().patience());
-    *node.symptoms.slowness.lock().unwrap_or_else(PoisonError::into_inner) = slowness;
+    node.set_slowness(slowness);
     node.parts.consensus.set_slowness(slowness.step(), lateness);
     node.parts.links.set_slowness(slowness.round_trip, lateness);
 }
@@ -90,7 +84,7 @@ impl Watch {
         Self { processor_wait, packet_loss, wal_flushes, coordinated: clock::now() }
     }
 
-    fn look(&mut self, node: &Node) -> Symptoms {
+    fn look(&mut self, node: &Node, by_others: &Reported) -> Symptoms {
         let (parts, now) = (&node.parts, clock::now());
         let ms = |time: Duration| time.as_millis() as u64;
         let has_lasted = |since: Moment, least| now.since(since) >= least;
@@ -128,7 +122,7 @@ impl Watch {
             large_packets_lost: black_holes.map(|(peer, _)| *peer).collect(),
             coordinator,
             no_coordinator_ms: coordinator.is_none().then(|| ms(now.since(self.coordinated))),
-            ..node.symptoms.lock().clone()
+            ..by_others.lock().clone()
         }
     }
 }

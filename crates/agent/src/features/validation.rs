@@ -15,20 +15,30 @@ use crate::database::Database;
 use crate::node::{Node, wall_millis};
 use crate::shared::limits::{VALIDATE_EVERY, VALIDATE_RETRY, VALIDATE_STOP_POLL};
 
-/// Locked while a validation query runs: one at a time, whoever asked for it.
-#[derive(Debug, Default)]
-pub struct Turn(Mutex<()>);
+/// This node's validation queries.
+pub struct Validation {
+    node: Arc<Node>,
+    /// Locked while a query runs: one at a time, whoever asked for it.
+    turn: Mutex<()>,
+}
+
+impl Validation {
+    pub(crate) fn new(node: &Arc<Node>) -> Arc<Self> {
+        Arc::new(Self { node: Arc::clone(node), turn: Mutex::default() })
+    }
+}
 
 /// Runs until the process ends.
-pub async fn run(node: Arc<Node>) {
+pub async fn run(validation: Arc<Validation>) {
+    let node = &validation.node;
     let Some(database) = node.parts.database.clone() else { return };
     loop {
         node.state_is(|state| !due(state, state.authority.term).1.is_empty()).await;
         let state = node.parts.consensus.state();
         if let Some(term) = node.serves(&state).filter(|_| !node.parts.gate.is_draining()) {
-            let _turn = node.validation.0.lock().await;
+            let _turn = validation.turn.lock().await;
             // Queries that an operator has run meanwhile are no longer due.
-            look(&node, &database, term).await;
+            look(node, &database, term).await;
         }
         quorate_tasks::tick(VALIDATE_EVERY).await;
     }
@@ -93,12 +103,16 @@ async fn ask(
 ///
 /// # Errors
 /// One sentence of why not.
-pub async fn run_for_person(node: &Node, name: Option<&str>) -> Result<Vec<Ran>, String> {
+pub async fn run_for_person(
+    validation: &Validation,
+    name: Option<&str>,
+) -> Result<Vec<Ran>, String> {
+    let node = &validation.node;
     let me = node.parts.me;
     let database = node.parts.database.as_ref();
     let database =
         database.ok_or_else(|| format!("{me} is a witness: it has no data directory"))?;
-    let _turn = node.validation.0.lock().await;
+    let _turn = validation.turn.lock().await;
     let state = node.parts.consensus.state();
     let term = node.serves(&state);
     let term = term.ok_or_else(|| format!("{me} is not the writer: try again"))?;

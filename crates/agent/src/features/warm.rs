@@ -17,9 +17,8 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::node::Node;
 use crate::node::while_writer::{Turn, WriterWork, while_writer};
-use crate::term::reign::Reigning;
+use crate::node::{Node, Reigning};
 
 mod message;
 mod standby;
@@ -38,8 +37,16 @@ const PAUSE_PER_LISTING: u32 = 100;
 const NEW_BLOCKS_MIN: u64 = 2048;
 
 /// The writer's last list of buffers.
-#[derive(Default)]
-pub struct Buffers(Mutex<Option<List>>);
+pub struct Buffers {
+    node: Arc<Node>,
+    list: Mutex<Option<List>>,
+}
+
+impl Buffers {
+    pub(crate) fn new(node: &Arc<Node>) -> Arc<Self> {
+        Arc::new(Self { node: Arc::clone(node), list: Mutex::default() })
+    }
+}
 
 #[derive(Clone)]
 struct List {
@@ -51,8 +58,8 @@ struct List {
 
 /// Warms the target of a switchover, or else all possible targets. Returns within
 /// [`SWITCHOVER_WAIT`], and may be dropped. Call it while clients are still served.
-pub async fn before_switchover(node: &Node, target: Option<NodeId>) {
-    let round = Box::pin(round(node, target, Urgency::Switchover));
+pub async fn before_switchover(buffers: &Buffers, target: Option<NodeId>) {
+    let round = Box::pin(round(buffers, target, Urgency::Switchover));
     match timeout(SWITCHOVER_WAIT, round).await {
         Ok(problems) => problems.iter().for_each(|problem| log(problem)),
         Err(_) => log("the switchover does not wait for the rest of the blocks"),
@@ -60,28 +67,28 @@ pub async fn before_switchover(node: &Node, target: Option<NodeId>) {
 }
 
 /// Works whenever this node is the writer, until the process ends.
-pub(crate) async fn run(node: Arc<Node>) {
-    while_writer(node, Rounds::default()).await;
+pub(crate) async fn run(buffers: Arc<Buffers>) {
+    while_writer(Arc::clone(&buffers.node), Rounds { buffers, problems: Vec::new() }).await;
 }
 
 /// The regular rounds. Each problem is logged once while it lasts.
-#[derive(Default)]
 struct Rounds {
+    buffers: Arc<Buffers>,
     problems: Vec<String>,
 }
 
 impl WriterWork for Rounds {
     type Plan = ();
 
-    fn plan(node: &Node, _: &Reigning) -> Option<()> {
+    fn plan(node: &Node, _: &Reigning, (): &()) -> Option<()> {
         (!node.awaits_calm()).then_some(())
     }
 
     async fn work(&mut self, turn: Turn<()>) {
         let next_round = async {
-            let listing = turn.node.buffers.0.lock().await.as_ref().map(|list| list.took);
+            let listing = self.buffers.list.lock().await.as_ref().map(|list| list.took);
             sleep(ROUND_PAUSE.max(listing.unwrap_or_default() * PAUSE_PER_LISTING)).await;
-            Box::pin(round(&turn.node, None, Urgency::Routine)).await
+            Box::pin(round(&self.buffers, None, Urgency::Routine)).await
         };
         let problems = tokio::select! {
             problems = next_round => problems,
@@ -92,7 +99,7 @@ impl WriterWork for Rounds {
     }
 
     fn rest(&mut self, node: &Node) {
-        if let Ok(mut list) = node.buffers.0.try_lock() {
+        if let Ok(mut list) = self.buffers.list.try_lock() {
             list.take_if(|_| node.reigning.borrow().is_none());
         }
     }
@@ -103,14 +110,15 @@ fn log(because: &str) {
 }
 
 /// Sends the list to the promotable standbys, or to one. Returns the problems.
-async fn round(node: &Node, only: Option<NodeId>, urgency: Urgency) -> Vec<String> {
+async fn round(buffers: &Buffers, only: Option<NodeId>, urgency: Urgency) -> Vec<String> {
+    let node = &buffers.node;
     let document = node.parts.consensus.state().document();
     let mut standbys: Vec<_> = node.parts.aggregator.snapshot().links.into_keys().collect();
     standbys.retain(|it| document.node(*it).may_write() && only.is_none_or(|only| only == *it));
     if standbys.is_empty() {
         return Vec::new();
     }
-    let extents = match list(node, urgency).await {
+    let extents = match list(buffers, urgency).await {
         Ok(Some(list)) => list.extents,
         Ok(None) => return Vec::new(),
         Err(error) => return vec![format!("{error:#}")],
@@ -124,10 +132,10 @@ async fn round(node: &Node, only: Option<NodeId>, urgency: Urgency) -> Vec<Strin
 }
 
 /// A recent list. `None` if the writer has read too little to delay a switchover for it.
-async fn list(node: &Node, urgency: Urgency) -> Result<Option<List>> {
-    let admin = &node.parts.database.as_ref().context("no data directory")?.admin;
-    let term = node.parts.consensus.state().authority.term;
-    let mut last = node.buffers.0.lock().await;
+async fn list(buffers: &Buffers, urgency: Urgency) -> Result<Option<List>> {
+    let admin = &buffers.node.parts.database.as_ref().context("no data directory")?.admin;
+    let term = buffers.node.parts.consensus.state().authority.term;
+    let mut last = buffers.list.lock().await;
     last.take_if(|list| list.term != term);
     let blocks_read = admin.blocks_read().await?;
     if needs_listing(last.as_ref().map(|list| list.blocks_read), blocks_read, urgency) {

@@ -26,7 +26,7 @@ pub async fn run(node: Arc<Node>) {
         choose_leader(&node, led_by);
         let leads = node.parts.consensus.is_leader();
         #[cfg(feature = "sabotage")]
-        crate::shared::sabotage::kill_coordinator(&node);
+        crate::shared::sabotage::kill_coordinator(&node.parts.archive_env);
         if leads {
             if let Some(change) = look(&node, &mut memory) {
                 propose(&node, change).await;

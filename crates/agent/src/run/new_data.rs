@@ -1,7 +1,6 @@
 //! The jobs that replace a node's data: a copy, a rewind, or a restored database.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use quorate_core::human_readable::bytes;
 use quorate_core::progress::Estimate;
@@ -10,75 +9,46 @@ use quorate_link::clock;
 use quorate_postgres::{Mode, WriterSizes};
 use tokio::sync::mpsc;
 
+use super::messages::{Handles, Message, Outcome, failed};
 use crate::database::Database;
-use crate::features::backup::seed::Seed;
-use crate::features::follow;
-use crate::node::Node;
-use crate::run::perform::{Message, Outcome, as_standby, connect_copies, failed};
 
 /// Copies the data directory: from the archive if that can serve, and otherwise from the writer.
-pub(crate) async fn clone(
-    node: &Node,
+pub(super) async fn clone(
+    handles: &Handles,
     database: &Database,
     source: (NodeId, Term),
-    messages: &mpsc::Sender<Message>,
 ) -> Outcome {
-    connect_copies(node, database, source);
-    if Box::pin(from_archive(node, database, messages.clone())).await {
+    let (hooks, messages) = (&handles.hooks, handles.messages.clone());
+    database.relays.copy.set_target(Some(hooks.copy_target(source)));
+    let report = move |text| drop(messages.try_send(Message::Progress(text)));
+    if hooks.copy_from_archive(database, Arc::new(report)).await {
         database.relays.copy.set_target(None);
         return Outcome::Done;
     }
-    let outcome = Box::pin(from_source(node, database, source, messages)).await;
+    let outcome = Box::pin(from_source(handles, database, source)).await;
     if matches!(outcome, Outcome::Done) {
-        node.backups.has_seeded.store(false, Ordering::Relaxed);
+        hooks.copied_without_archive();
     }
     outcome
 }
 
-/// Returns whether the node has its data now. Never twice in a row, because the reason for another
-/// copy may be that the writer rejected the archive's.
-async fn from_archive(node: &Node, database: &Database, messages: mpsc::Sender<Message>) -> bool {
-    let state = node.parts.consensus.state();
-    if state.document().archive.to.is_none() || !state.lead.leads() {
-        return false;
-    }
-    let copy = async {
-        if node.backups.has_seeded.load(Ordering::Relaxed) {
-            return Err("this node's last attempt used the archive".to_owned());
-        }
-        let report = move |text| drop(messages.try_send(Message::Progress(text)));
-        let seed = Seed::plan(node, database, Arc::new(report)).await?;
-        tracing::info!(backup = %seed.backup.id, "taking the data directory from the archive");
-        let installed = seed.install(&as_standby(node, database)).await;
-        node.backups.has_seeded.store(true, Ordering::Relaxed);
-        installed
-    };
-    let copied = copy.await;
-    copied
-        .inspect_err(|why| tracing::info!(why, "copying from the writer, not the archive"))
-        .is_ok()
-}
-
 /// Copies from the writer, or from a follower's source.
-async fn from_source(
-    node: &Node,
-    database: &Database,
-    source: (NodeId, Term),
-    messages: &mpsc::Sender<Message>,
-) -> Outcome {
-    connect_copies(node, database, source);
+async fn from_source(handles: &Handles, database: &Database, source: (NodeId, Term)) -> Outcome {
+    let Handles { node, hooks, messages } = handles;
+    database.relays.copy.set_target(Some(hooks.copy_target(source)));
     let state = node.parts.consensus.state();
     let mut report = copy_progress(messages);
     let progress = move |done: u64, total: u64| report((done, total));
     if let Some(source) = state.lead.source() {
-        let settings = as_standby(node, database);
-        let copied = Box::pin(follow::clone(node, database, (source, &settings), progress)).await;
+        let settings = node.standby_settings(database);
+        let copied =
+            hooks.copy_from_source(database, (source, &settings), Box::new(progress)).await;
         database.relays.copy.set_target(None);
         let failed = |why| Outcome::Failed { what: "copy the data directory", why };
         return copied.map_or_else(failed, |()| Outcome::Done);
     }
     tracing::info!(from = %source.0, "copying the data directory");
-    let result = database.clone_from(&as_standby(node, database), progress).await;
+    let result = database.clone_from(&node.standby_settings(database), progress).await;
     database.relays.copy.set_target(None);
     match result {
         Ok(()) => Outcome::Done,
@@ -86,22 +56,22 @@ async fn from_source(
     }
 }
 
-pub(crate) async fn rewind(
-    node: &Node,
+pub(super) async fn rewind(
+    handles: &Handles,
     database: &Database,
     source: (NodeId, Term),
-    messages: &mpsc::Sender<Message>,
 ) -> Outcome {
-    connect_copies(node, database, source);
+    let Handles { node, hooks, messages } = handles;
+    database.relays.copy.set_target(Some(hooks.copy_target(source)));
     if is_copy_quicker(database).await {
-        return Box::pin(from_source(node, database, source, messages)).await;
+        return Box::pin(from_source(handles, database, source)).await;
     }
     if source.0 != node.parts.me {
         tracing::info!(to = %source.0, "rewinding");
     }
     // Tried without changes first: if the writer is lost by then, the data stays usable.
     let result = match try_rewind(database).await {
-        Ok(()) => database.rewind(&as_standby(node, database), copy_progress(messages)).await,
+        Ok(()) => database.rewind(&node.standby_settings(database), copy_progress(messages)).await,
         Err(e) => Err(e),
     };
     database.relays.copy.set_target(None);
@@ -117,7 +87,7 @@ pub(crate) async fn rewind(
     }
 }
 
-pub(crate) async fn install(database: &Database, timeline: TimelineId) -> Outcome {
+pub(super) async fn install(database: &Database, timeline: TimelineId) -> Outcome {
     match database.directory.install(timeline).await {
         Ok(()) => Outcome::Done,
         Err(e) => failed("install the restored data", &e),

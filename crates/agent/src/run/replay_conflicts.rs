@@ -9,7 +9,7 @@ use quorate_core::status::Doing;
 use crate::node::Node;
 
 /// Runs until the process ends.
-pub(crate) async fn run(node: Arc<Node>) {
+pub(super) async fn run(node: Arc<Node>) {
     let Some(database) = &node.parts.database else { return };
     let mut facts = database.probes.facts();
     while facts.changed().await.is_ok() {

@@ -39,9 +39,9 @@ pub fn drops_change() -> bool {
     is("switch-change") && !IS_DONE.swap(true, std::sync::atomic::Ordering::Relaxed)
 }
 
-/// Panics as soon as the node's directory has the file `kill-coordinator`.
-pub fn kill_coordinator(node: &crate::Node) {
-    let is_asked = || node.parts.archive_env.with_file_name("kill-coordinator").exists();
+/// Panics as soon as the directory of `archive_env` has the file `kill-coordinator`.
+pub fn kill_coordinator(archive_env: &std::path::Path) {
+    let is_asked = || archive_env.with_file_name("kill-coordinator").exists();
     assert!(!(is("coordinator") && is_asked()), "sabotage of the coordinator");
 }
 

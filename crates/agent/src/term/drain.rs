@@ -11,7 +11,6 @@ use quorate_core::drain::{
 use quorate_core::state::{Change, State};
 use quorate_core::{Because, Moment};
 use quorate_link::clock;
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::node::Node;
@@ -29,30 +28,6 @@ const NEWS_WAIT: Duration = Duration::from_millis(100);
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
 /// Longest wait for an event to be recorded.
 const EVENT_WAIT: Duration = Duration::from_secs(1);
-
-/// This node's part in planned work, as its heartbeats report it.
-#[derive(Debug, Default)]
-pub struct Draining {
-    status: watch::Sender<DrainStatus>,
-    progress: watch::Sender<Option<String>>,
-}
-
-impl Draining {
-    /// The present status.
-    pub fn status(&self) -> DrainStatus {
-        *self.status.borrow()
-    }
-
-    /// Reports changes of the status.
-    pub fn changes(&self) -> watch::Receiver<DrainStatus> {
-        self.status.subscribe()
-    }
-
-    /// What the node waits for.
-    pub fn progress(&self) -> Option<String> {
-        self.progress.borrow().clone()
-    }
-}
 
 /// Changes this node's status, and reports it at once.
 pub fn report(node: &Node, change: impl FnOnce(&mut DrainStatus)) {
@@ -276,7 +251,7 @@ pub async fn name_ended(node: &Node, work: &str, sessions: &[BusySession]) {
     tracing::warn!("{text}");
     let note =
         Change::Note { kind: SESSIONS_ENDED.to_owned(), because: Because::new("op-drain", text) };
-    let _ = timeout(EVENT_WAIT, crate::features::slots::record(node, note)).await;
+    let _ = timeout(EVENT_WAIT, node.record(note)).await;
 }
 
 /// `None` if the server does not answer.

@@ -6,9 +6,8 @@ use quorate_postgres::{Admin, Error, Marker};
 use quorate_replication::Level;
 use tokio::time::{sleep, timeout};
 
-use crate::node::Node;
+use crate::node::{Lineage, Node};
 use crate::shared::limits::{ACCESS_EVERY, OWN_ROW_WAIT};
-use crate::wal::feed::Lineage;
 
 /// Writes a marker, and returns once a commit set holds it. PostgreSQL's confirmation is not enough:
 /// the aggregator's count of copies must agree.

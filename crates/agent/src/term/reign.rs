@@ -16,30 +16,27 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
 use crate::database::Database;
-use crate::features::pacing::Pacing;
-use crate::node::Node;
-use crate::run::perform::Message;
+use crate::hooks::{Pacer, TermHooks};
+use crate::node::{Lineage, Node, Reigning};
+
 use crate::shared::limits::{DISK_STUCK_AFTER, MARKER_RETRY};
 use crate::term::marker;
 use crate::term::switchover::Preparation;
 use crate::wal;
-use crate::wal::feed::Lineage;
 
-/// The writer's state that WAL tunnels and sessions need during its term.
-#[derive(Debug, Clone)]
-pub struct Reigning {
-    /// The term.
-    pub term: Term,
-    /// The timeline history that standbys must match.
-    pub lineage: Lineage,
-    /// Turns true when this node stops being the writer. Tunnels then end.
-    pub closed: watch::Receiver<bool>,
-    /// The commits of the term, for fresh reads.
-    pub commits: Option<Arc<Commits>>,
+/// What the term's tasks report to the loop.
+#[derive(Debug)]
+pub(crate) enum TermNews {
+    /// A commit set holds the marker that was written under this rule.
+    Marked { term: Term, rule: u64 },
+    /// An attempt to write the marker has failed.
+    MarkerFailed { term: Term, why: String },
+    /// The preparation of a switchover ended; that of a handover with the end of the WAL.
+    Drained { term: Term, result: Result<Option<Lsn>, String> },
 }
 
 /// This node's work as the writer of a term. Dropping it ends everything that it started.
-pub struct Reign {
+pub(crate) struct Reign {
     /// Its progress, for decisions.
     pub own: OwnReign,
     /// The result of the promotion.
@@ -51,7 +48,8 @@ pub struct Reign {
     lineage: Lineage,
     own_row: JoinHandle<()>,
     marker: Option<JoinHandle<()>>,
-    pub(crate) pacing: Arc<Pacing>,
+    pub(crate) pacing: Arc<dyn Pacer>,
+    hooks: Arc<dyn TermHooks>,
     controller: JoinHandle<()>,
     drain: Option<Drain>,
     /// Why this node gave up the planned switchover, until the plan is deleted from the replicated
@@ -92,8 +90,9 @@ impl Drop for Reign {
 
 impl Reign {
     /// Begins the term: from now on, commits are released by this rule, and standbys may attach.
-    pub fn begin(
+    pub(crate) fn begin(
         node: &Arc<Node>,
+        hooks: Arc<dyn TermHooks>,
         term: Term,
         rule: &Rule,
         promoted: Promoted,
@@ -118,7 +117,7 @@ impl Reign {
         let own_row = marker::keep_recorded(Arc::clone(node), lineage.clone());
         parts.health.ask(Some(term));
         parts.heartbeats.kick();
-        let (pacing, controller) = Pacing::start(node, term);
+        let (pacing, controller) = hooks.start_pacing(term);
         let own = OwnReign::begun(term, rule);
         let early_reader = crate::wal::overlap::read_early_wal(Arc::clone(node), term, promoted);
         let log_levels = crate::term::visible_commits::keep_warnings_in_log(Arc::clone(database));
@@ -133,6 +132,7 @@ impl Reign {
             own_row: quorate_tasks::spawn("own-row", own_row),
             marker: None,
             pacing,
+            hooks,
             controller,
             drain: None,
             gave_up: None,
@@ -143,7 +143,7 @@ impl Reign {
     }
 
     /// Checks the lease, the disk and the server.
-    pub fn observe(&mut self, node: &Node) {
+    pub(crate) fn observe(&mut self, node: &Node) {
         let health = &node.parts.health;
         if let Some(until) = health.lease_until() {
             self.leased_until = self.leased_until.max(until);
@@ -166,7 +166,12 @@ impl Reign {
     }
 
     /// Writes a marker, and reports to the loop when a commit set of the present rule holds it.
-    pub fn mark(&mut self, node: &Arc<Node>, rule: u64, messages: mpsc::Sender<Message>) {
+    pub(crate) fn mark(
+        &mut self,
+        node: &Arc<Node>,
+        rule: u64,
+        messages: mpsc::Sender<impl From<TermNews> + Send + 'static>,
+    ) {
         // The marker would never return, and the switchover waits for it.
         if node.parts.aggregator.is_withheld() {
             self.gave_up = Some("the commit rule has changed: try again".to_owned());
@@ -185,49 +190,76 @@ impl Reign {
                 marker::write(&node).await
             };
             while let Err(why) = attempt().await {
-                let _ = messages.send(Message::MarkerFailed { term, why }).await;
+                let _ = messages.send(TermNews::MarkerFailed { term, why }.into()).await;
                 tokio::time::sleep(MARKER_RETRY).await;
             }
-            let _ = messages.send(Message::Marked { term, rule }).await;
+            let _ = messages.send(TermNews::Marked { term, rule }.into()).await;
         }));
     }
 
     /// Holds clients and lets the target of a switchover catch up.
-    pub fn drain(
+    pub(crate) fn drain(
         &mut self,
         node: &Arc<Node>,
         target: Option<NodeId>,
-        messages: mpsc::Sender<Message>,
+        messages: mpsc::Sender<impl From<TermNews> + Send + 'static>,
     ) {
         if self.drain.is_some() || self.gave_up.is_some() {
             return;
         }
         let (node, term) = (Arc::clone(node), self.own.term);
         let plan = node.parts.consensus.state().authority.switchover.clone();
-        let preparation = Preparation::new(node, term);
+        let preparation = Preparation::new(node, Arc::clone(&self.hooks), term);
         let (ours, pacing) = (Arc::clone(&preparation), Arc::clone(&self.pacing));
         let task = quorate_tasks::spawn("switchover-drain", async move {
             let result = match plan.is_some_and(|plan| plan.to_follower) {
                 true => ours.for_follower().await.map(Some),
-                false => ours.for_standby(target, &pacing).await.map(|()| None),
+                false => ours.for_standby(target, &*pacing).await.map(|()| None),
             };
-            let _ = messages.send(Message::Drained { term, result }).await;
+            let _ = messages.send(TermNews::Drained { term, result }.into()).await;
         });
         self.drain = Some(Drain { task, preparation });
     }
 
+    /// Takes the report of one of the term's tasks. Ignores those of other terms.
+    pub(crate) fn take(&mut self, node: &Node, news: TermNews) {
+        match news {
+            TermNews::Marked { term, rule } if term == self.own.term && rule == self.own.rule => {
+                self.own.marked = Some(rule);
+                self.own.marker_error = None;
+            }
+            TermNews::MarkerFailed { term, why } if term == self.own.term => {
+                self.own.marker_error = Some(why);
+            }
+            TermNews::Drained { term, result: Ok(end) } if term == self.own.term => {
+                // After an abort, clients may have committed more.
+                (self.own.drained, self.handed_over) = (true, end.filter(|_| self.drains()));
+            }
+            TermNews::Drained { term, result: Err(why) } if term == self.own.term => {
+                tracing::warn!(
+                    %term,
+                    why,
+                    "this node aborted the switchover and is serving clients again"
+                );
+                self.gave_up = Some(why);
+                self.resume(node);
+            }
+            TermNews::Marked { .. } | TermNews::MarkerFailed { .. } | TermNews::Drained { .. } => {}
+        }
+    }
+
     /// How far the preparation of a switchover is.
-    pub fn progress(&self) -> Option<String> {
+    pub(crate) fn progress(&self) -> Option<String> {
         self.drain.as_ref()?.preparation.progress()
     }
 
     /// Whether a switchover is being prepared, or is prepared.
-    pub fn drains(&self) -> bool {
+    pub(crate) fn drains(&self) -> bool {
         self.drain.is_some()
     }
 
     /// Ends the preparation of a switchover that does not happen, and serves clients again.
-    pub fn resume(&mut self, node: &Node) {
+    pub(crate) fn resume(&mut self, node: &Node) {
         self.drain = None;
         self.own.drained = false;
         self.handed_over = None;

@@ -17,14 +17,14 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::database::Database;
-use crate::features::follow::give;
-use crate::features::pacing::Pacing;
+use crate::hooks::{Pacer, TermHooks};
 use crate::node::Node;
 use crate::shared::limits::{CATCH_UP_WAIT, CHECKPOINT_WAIT, DRAIN_WAIT, QUIET_WAIT};
 use crate::term::drain::hold_when_quiet;
 
 pub(crate) struct Preparation {
     node: Arc<Node>,
+    hooks: Arc<dyn TermHooks>,
     term: Term,
     /// Locked while the preparation changes the gate: whoever ends it then sees whether the gate must
     /// be opened again.
@@ -33,8 +33,14 @@ pub(crate) struct Preparation {
 }
 
 impl Preparation {
-    pub(crate) fn new(node: Arc<Node>, term: Term) -> Arc<Self> {
-        Arc::new(Self { node, term, is_over: Mutex::default(), progress: watch::Sender::new(None) })
+    pub(crate) fn new(node: Arc<Node>, hooks: Arc<dyn TermHooks>, term: Term) -> Arc<Self> {
+        Arc::new(Self {
+            node,
+            hooks,
+            term,
+            is_over: Mutex::default(),
+            progress: watch::Sender::new(None),
+        })
     }
 
     pub(crate) fn progress(&self) -> Option<String> {
@@ -54,7 +60,7 @@ impl Preparation {
     pub(crate) async fn for_standby(
         &self,
         target: Option<NodeId>,
-        pacing: &Pacing,
+        pacing: &dyn Pacer,
     ) -> Result<(), String> {
         let node = &*self.node;
         let standbys = node.parts.aggregator.snapshot().links;
@@ -63,9 +69,9 @@ impl Preparation {
         }
         self.await_check(target).await?;
         self.progress.send_replace(Some("warming the next writer's cache".to_owned()));
-        crate::features::warm::before_switchover(node, target).await;
+        self.hooks.warm_successor(target).await;
         self.checkpoint().await?;
-        crate::features::slots::anchor::before_switchover(node).await;
+        self.hooks.save_slots().await;
         self.catch_up(target, pacing).await?;
         // No new backlog may grow during the wait for transactions.
         let paced = pacing.clear_backlogs();
@@ -88,12 +94,12 @@ impl Preparation {
         let node = &*self.node;
         let state = node.parts.consensus.state();
         let follower = state.lead.partner().ok_or("no cluster follows this one")?;
-        let obstacles = give::obstacles(node, follower).await;
+        let obstacles = self.hooks.handover_obstacles(follower).await;
         if !obstacles.is_empty() {
             return Err(obstacles.join("; "));
         }
         self.checkpoint().await?;
-        crate::features::slots::anchor::before_switchover(node).await;
+        self.hooks.save_slots().await;
         self.close_gate().await?;
         tracing::info!("holding clients until the follower has all WAL");
         let last_commit = async {
@@ -102,7 +108,7 @@ impl Preparation {
                 .map_err(|why| format!("its last commit failed: {why}"))?;
             self.withhold_commits()
         };
-        give::last_wal(node, follower, last_commit).await
+        self.hooks.hand_over_wal(follower, Box::pin(last_commit)).await
     }
 
     /// Lets a successor that has just started finish the check of its host, while clients still work.
@@ -153,7 +159,7 @@ impl Preparation {
     }
 
     /// Slows writes until the standbys have replayed nearly all WAL, which clients would wait for.
-    async fn catch_up(&self, target: Option<NodeId>, pacing: &Pacing) -> Result<(), String> {
+    async fn catch_up(&self, target: Option<NodeId>, pacing: &dyn Pacer) -> Result<(), String> {
         let mut reports = pacing.clear_backlogs();
         let (mut least, mut stall) = (u64::MAX, Stall::default());
         loop {
@@ -198,7 +204,7 @@ impl Preparation {
     /// Whether the next writer will have the rest of the WAL in a moment. Its network may be slow.
     fn receives_promptly(&self, target: Option<NodeId>) -> bool {
         let cohort = self.node.parts.consensus.state().authority.cohort();
-        self.node.lags.now(&self.node, self.term).iter().any(|(name, lag)| {
+        self.hooks.lags(self.term).iter().any(|(name, lag)| {
             let is_prompt = Duration::from_millis(lag.disk_ms) <= self.backlog_max();
             target.map_or(cohort.contains(name), |target| target == *name)
                 && (is_prompt || lag.bytes <= SWITCHOVER_LAG)

@@ -5,22 +5,17 @@ use std::convert::Infallible;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quorate_core::authority::{Authority, Phase};
 use quorate_core::gateway::SynchronousCommit;
-use quorate_core::node::{Data, Feed, Job, Server};
-use quorate_core::report::{self, Report};
-use quorate_core::state::State;
-use quorate_core::upstream::feeds;
+use quorate_core::report::Report;
 use quorate_core::{Lsn, NodeId, Term, TimelineId};
-use quorate_link::{Kind, LinkStream, Links, clock, frame};
+use quorate_link::{Kind, LinkStream, Links, frame};
 use quorate_replication::{BoxFuture, BoxStream, Ceiling, Target};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use crate::database::{Database, Seam};
-use crate::node::Node;
-use crate::run::Memory;
-use crate::shared::limits::{ASTRAY_RETRY, HELLO_BYTES_MAX, START_ASKS, UPSTREAM_SILENT};
+
+use crate::shared::limits::HELLO_BYTES_MAX;
 use crate::wal::dial_ahead::Dialled;
 
 /// The first message on a WAL tunnel: what the calling node wants.
@@ -299,159 +294,4 @@ async fn greet_on(mut stream: LinkStream, hello: &Hello) -> io::Result<(Answer, 
     frame::write_json(&mut stream, hello, HELLO_BYTES_MAX).await.map_err(io::Error::other)?;
     let answer = frame::read_json(&mut stream, HELLO_BYTES_MAX).await.map_err(io::Error::other)?;
     Ok((answer, stream))
-}
-
-/// The timeline history of a writer. The WAL of its standbys must be part of it (R4).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lineage {
-    /// The term.
-    pub term: Term,
-    /// The timeline it writes.
-    pub timeline: TimelineId,
-    /// Where each ancestor ended, oldest first.
-    pub forks: Vec<(TimelineId, Lsn)>,
-}
-
-impl Lineage {
-    /// The timeline and all its ancestors.
-    pub fn timelines(&self) -> Vec<TimelineId> {
-        self.forks.iter().map(|(timeline, _)| *timeline).chain([self.timeline]).collect()
-    }
-
-    /// Whether a standby whose WAL ends here may attach.
-    ///
-    /// # Errors
-    /// The position at which its WAL left this history.
-    pub fn admits(&self, end: &Report) -> Result<(), Lsn> {
-        #[cfg(feature = "sabotage")]
-        if crate::shared::sabotage::is("lineage") {
-            return Ok(());
-        }
-        report::on_history(end, self.timeline, &self.forks)
-    }
-}
-
-impl Memory {
-    /// Acts on a report of the WAL stream.
-    pub(crate) fn take_feed(&mut self, node: &Arc<Node>, news: FeedNews) {
-        match news {
-            FeedNews::Diverged { term, fork } => {
-                self.fork = Some(fork);
-                if matches!(self.feed, Feed::Open { term: t, .. } if t == term) {
-                    self.feed = Feed::Diverged { term };
-                    self.stop_asking(node);
-                }
-            }
-            FeedNews::LogGone { term } => {
-                if matches!(self.feed, Feed::Open { term: t, .. } if t == term) {
-                    tracing::warn!(
-                        %term,
-                        "the writer no longer has the WAL that this node needs: this node copies \
-                         the data directory once the writer is ready"
-                    );
-                    self.feed = Feed::LogGone { term };
-                    self.stop_asking(node);
-                }
-            }
-            FeedNews::Differs { term, end } => {
-                if matches!(self.feed, Feed::Open { term: t, .. } if t == term) {
-                    tracing::warn!(
-                        %term, %end,
-                        "local WAL has other bytes than the writer's, as after the replay of a torn \
-                         record: this node copies the data directory once the writer is ready"
-                    );
-                    self.fork = Some(end);
-                    self.feed = Feed::Differs { term };
-                    self.stop_asking(node);
-                }
-            }
-            FeedNews::Refused { term, because } => {
-                if let Feed::Open { from, term: t } = self.feed
-                    && t == term
-                {
-                    tracing::warn!(%from, "following the writer, not another standby: {because}");
-                    self.upstream.refuse(clock::now());
-                }
-            }
-            FeedNews::Astray { term, timeline } => {
-                let now = clock::now();
-                let lately = self.astray.is_some_and(|at| now.since(at) < ASTRAY_RETRY);
-                if !lately && matches!(self.feed, Feed::Open { term: t, .. } if t == term) {
-                    tracing::warn!(
-                        %term, %timeline,
-                        "PostgreSQL waits for a timeline that the writer never had: Quorate \
-                         restarts PostgreSQL"
-                    );
-                    self.astray = Some(now);
-                    self.feed = Feed::Astray { term };
-                    self.stop_asking(node);
-                }
-            }
-        }
-    }
-
-    /// The node that this one follows instead of the writer.
-    pub(crate) fn upstream_of(&mut self, node: &Node, state: &State) -> Option<NodeId> {
-        let authority = &state.authority;
-        let wish = state.document().node(node.parts.me).follow;
-        let wish =
-            if state.lead.leads() { wish } else { node.with_view(quorate_core::follow::head) };
-        // A node in the cohort must follow the writer itself: its copy counts for commits.
-        let may_cascade = !authority.cohort().contains(&node.parts.me);
-        let wish = wish.filter(|wish| may_cascade && authority.writer != Some(*wish));
-        let now = clock::now();
-        let usable = wish.is_some_and(|wish| {
-            let peer = node.parts.health.peers().remove(&wish).unwrap_or_default();
-            let heard = peer.heard.is_some_and(|at| now.since(at) < UPSTREAM_SILENT) && !peer.gone;
-            heard && peer.status.is_some_and(|status| feeds(&status, authority.term))
-        });
-        let first = !matches!(self.feed, Feed::Open { .. });
-        self.upstream.choose(wish, usable, first, now)
-    }
-
-    /// Stops a starting server that waits for WAL, if another step can help it. Marks its data as
-    /// incomplete, so that the next start gets WAL from the writer.
-    ///
-    /// PostgreSQL accepts no connections before its data is consistent. It reads each segment from
-    /// the newest timeline's file, of which this standby may have only the beginning. It also waits
-    /// while it cannot tell which transactions were running, such as one with very many
-    /// subtransactions.
-    ///
-    /// If a writer is promoted, it may lack just this copy. During an election, just this node's
-    /// report may be missing.
-    pub(crate) fn start_with_log(&mut self, node: &Node, authority: &Authority, open: bool) {
-        let Some(database) = &node.parts.database else { return };
-        let starts = self.job.as_ref().is_some_and(|r| r.job == Job::Start);
-        let nobody = authority.phase == Phase::Electing || authority.writer == Some(node.parts.me);
-        let silent = database.relays.feed.holds() && database.probes.fact() == Server::Starting;
-        let asks = starts && self.data == Data::Ready && (nobody || open) && silent;
-        let now = clock::now();
-        self.start_asks = asks.then(|| self.start_asks.unwrap_or(now));
-        if self.start_asks.is_none_or(|at| now.since(at) < START_ASKS) {
-            return;
-        }
-        self.start_asks = None;
-        if let Err(e) = database.directory.lacks_log() {
-            tracing::error!(error = %e, "cannot mark the data directory as incomplete");
-            return;
-        }
-        tracing::warn!("PostgreSQL needs more WAL before it accepts connections: Quorate stops it");
-        self.data = Data::Incomplete;
-        if let Some(running) = self.job.take() {
-            running.cancel();
-        }
-    }
-
-    /// Stops asking the writer for WAL: its answer stays the same until the local WAL changes.
-    fn stop_asking(&mut self, node: &Node) {
-        if let Some(database) = &node.parts.database {
-            database.relays.feed.set_target(None);
-        }
-        // A starting server would wait for ever.
-        if self.data.needs_log()
-            && let Some(running) = self.job.take()
-        {
-            running.cancel();
-        }
-    }
 }

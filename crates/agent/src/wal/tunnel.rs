@@ -10,11 +10,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::database::{Database, Seam};
-use crate::node::Node;
+use crate::node::{Lineage, Node, Reigning};
 use crate::shared::limits::{CASCADE_LOOK, HELLO_BYTES_MAX, HELLO_WAIT};
-use crate::term::reign::Reigning;
 use crate::wal;
-use crate::wal::feed::{Answer, Hello, Lineage};
+use crate::wal::feed::{Answer, Hello};
 
 /// Serves one WAL tunnel from another node.
 pub async fn serve(node: Arc<Node>, peer: NodeId, mut stream: LinkStream) {

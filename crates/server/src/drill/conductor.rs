@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_agent::Node;
+use quorate_agent::Agent;
 use quorate_agent::node::wall_millis;
 use quorate_api::Empty;
 use quorate_api::drills::{Plan, StageRequest, Staged};
@@ -27,7 +27,7 @@ const RECORD_RETRY: Duration = Duration::from_millis(100);
 
 /// Conducts drills on this node.
 pub struct Conductor {
-    node: Arc<Node>,
+    agent: Arc<Agent>,
     faults: Arc<Faults>,
     current: Mutex<Current>,
 }
@@ -40,8 +40,8 @@ struct Current {
 
 impl Conductor {
     /// A conductor without a drill.
-    pub fn new(node: Arc<Node>, faults: Arc<Faults>) -> Arc<Self> {
-        Arc::new(Self { node, faults, current: Mutex::default() })
+    pub fn new(agent: Arc<Agent>, faults: Arc<Faults>) -> Arc<Self> {
+        Arc::new(Self { agent, faults, current: Mutex::default() })
     }
 
     /// The failures that this node can cause to itself.
@@ -65,8 +65,8 @@ impl Conductor {
         if self.current().abort.as_ref().is_some_and(|abort| abort.send(true).is_ok()) {
             return true;
         }
-        let state = self.node.parts.consensus.state();
-        let me = self.node.parts.me;
+        let state = self.agent.node.parts.consensus.state();
+        let me = self.agent.node.parts.me;
         let Some(orphan) = state.drill.clone().filter(|d| d.conductor == me) else { return false };
         let record = Record {
             id: orphan.id,
@@ -82,7 +82,7 @@ impl Conductor {
             checks: Vec::new(),
         };
         let change = Change::EndDrill { record: Box::new(record) };
-        matches!(self.node.propose(change).await, Ok(Answer::Done))
+        matches!(self.agent.node.propose(change).await, Ok(Answer::Done))
     }
 
     /// Begins a drill and returns its number. `wait` is the longest time to restore everything.
@@ -92,11 +92,11 @@ impl Conductor {
     pub async fn begin(self: &Arc<Self>, plan: Plan, wait: Duration) -> Result<u64, String> {
         let longest = if plan.drill == Drill::Restore { restore::LONGEST } else { lasts(wait) };
         let until = wall_millis() + longest.as_millis() as u64;
-        let me = self.node.parts.me;
+        let me = self.agent.node.parts.me;
         let change = Change::BeginDrill { drill: plan.drill, conductor: me, until };
-        let state = self.node.parts.consensus.state();
+        let state = self.agent.node.parts.consensus.state();
         let earlier = state.drill.as_ref().map(|d| d.id).max(state.drills.back().map(|r| r.id));
-        let proposed = self.node.propose(change).await;
+        let proposed = self.agent.node.propose(change).await;
         if let Ok(Answer::Refused { because }) = proposed {
             return Err(because);
         }
@@ -104,7 +104,7 @@ impl Conductor {
         let ours = |s: &Arc<State>| {
             s.drill.as_ref().is_some_and(|d| d.conductor == me && Some(d.id) > earlier)
         };
-        let mut states = self.node.parts.consensus.watch();
+        let mut states = self.agent.node.parts.consensus.watch();
         let recorded = tokio::time::timeout(RECORD_WAIT, states.wait_for(ours)).await;
         let state = match (recorded, proposed) {
             (Ok(Ok(state)), _) => Arc::clone(&state),
@@ -119,14 +119,14 @@ impl Conductor {
         *self.current() = Current { progress: Some(progress), abort: Some(abort) };
         let (term, events) = (state.authority.term, state.events.back().map_or(0, |e| e.seq));
         if plan.drill == Drill::Restore {
-            let (conductor, node) = (Arc::clone(self), Arc::clone(&self.node));
-            let run = RestoreRun { conductor, node, id: running.id, term, events, plan, aborted };
+            let (conductor, agent) = (Arc::clone(self), Arc::clone(&self.agent));
+            let run = RestoreRun { conductor, agent, id: running.id, term, events, plan, aborted };
             quorate_tasks::spawn("drill", run.whole_drill());
             return Ok(running.id);
         }
         let run = Run {
             conductor: Arc::clone(self),
-            node: Arc::clone(&self.node),
+            agent: Arc::clone(&self.agent),
             id: running.id,
             began: Instant::now(),
             at: wall_millis(),
@@ -164,7 +164,7 @@ impl Conductor {
         rate: Vec<Column>,
     ) {
         self.record(&record).await;
-        let state = self.node.parts.consensus.state();
+        let state = self.agent.node.parts.consensus.state();
         let mut current = self.current();
         current.abort = None;
         let Some(progress) = &mut current.progress else { return };
@@ -184,10 +184,10 @@ impl Conductor {
     async fn record(&self, record: &Record) {
         let deadline = Instant::now() + RECORD_WAIT;
         let is_recorded =
-            || self.node.parts.consensus.state().drills.iter().any(|r| r.id == record.id);
+            || self.agent.node.parts.consensus.state().drills.iter().any(|r| r.id == record.id);
         loop {
             let change = Change::EndDrill { record: Box::new(record.clone()) };
-            match self.node.propose(change).await {
+            match self.agent.node.propose(change).await {
                 Ok(Answer::Done) => return,
                 // An earlier attempt without an answer was accepted.
                 Ok(Answer::Refused { .. }) if is_recorded() => return,
@@ -221,7 +221,7 @@ impl Conductor {
             return Err(format!("seconds: use at most {most}, the length of the longest drill"));
         }
         // This node may receive the recorded drill a little later than the conducting node.
-        let mut state = self.node.parts.consensus.watch();
+        let mut state = self.agent.node.parts.consensus.watch();
         let known = state.wait_for(|s| s.drill.as_ref().is_some_and(|d| d.id == number));
         if tokio::time::timeout(KNOWN_WAIT, known).await.is_err() {
             return Err(format!("drill {number} is not running"));
@@ -241,7 +241,7 @@ impl Conductor {
     }
 
     fn database(&self) -> Result<&Arc<quorate_agent::Database>, String> {
-        let database = self.node.parts.database.as_ref();
+        let database = self.agent.node.parts.database.as_ref();
         database.ok_or_else(|| "a witness has no data directory".to_owned())
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use quorate_agent::Node;
+use quorate_agent::Agent;
 use quorate_agent::features::backup::{self, RestoreDrill};
 use quorate_agent::node::wall_millis;
 use quorate_api::drills::{Canary, CommitCanary, Plan};
@@ -87,7 +87,7 @@ pub fn plan(status: &ClusterStatus) -> Result<Plan, String> {
 /// A restore drill under way.
 pub(super) struct RestoreRun {
     pub(super) conductor: Arc<Conductor>,
-    pub(super) node: Arc<Node>,
+    pub(super) agent: Arc<Agent>,
     pub(super) id: u64,
     pub(super) term: Term,
     /// The number of the last event before the drill.
@@ -104,7 +104,7 @@ impl RestoreRun {
             conductor.note(Line { ms: began.elapsed().as_millis() as u64, text, marked: false });
         });
         let (found, excuse) = self.work(note.clone()).await;
-        match backup::clear_drill(&self.node).await {
+        match backup::clear_drill(&self.agent.node).await {
             Ok(()) => note("removed the restored server".to_owned()),
             Err(why) => {
                 tracing::warn!(why, "cannot remove the restored server");
@@ -113,7 +113,7 @@ impl RestoreRun {
         }
         let (found, tables) = self.with_tables(found, note).await;
         let mut checks =
-            rules::judge(&found, &self.node.parts.consensus.state().document().targets);
+            rules::judge(&found, &self.agent.node.parts.consensus.state().document().targets);
         checks.extend(tables);
         let restore = found.as_ref().ok().map(|found| found.restored);
         let measures = Measures { restore, ..Measures::default() };
@@ -132,7 +132,7 @@ impl RestoreRun {
             drill: Drill::Restore,
             at,
             seconds: began.elapsed().as_secs(),
-            conductor: self.node.parts.me,
+            conductor: self.agent.node.parts.me,
             writer: self.plan.writer,
             term: self.term,
             outcome,
@@ -154,7 +154,7 @@ impl RestoreRun {
         }
         let mut aborted = self.aborted.clone();
         let why = tokio::select! {
-            check = backup::check_tables(&self.node, note) => return (found, check),
+            check = backup::check_tables(&self.agent.backups, note) => return (found, check),
             Ok(_) = aborted.wait_for(|aborted| *aborted) => "an operator aborted the drill",
             () = sleep(LONGEST) => "reading the quorum tables did not finish within a day",
         };
@@ -175,13 +175,13 @@ impl RestoreRun {
             }
         };
         note(format!("{writer} committed a row"));
-        let (node, aborted) = (Arc::clone(&self.node), self.aborted.clone());
+        let (node, aborted) = (Arc::clone(&self.agent.node), self.aborted.clone());
         let drill = RestoreDrill { node, canary, aborted, note };
         let mut running = Box::pin(drill.run());
         let excuse = tokio::select! {
             found = &mut running => return (found, None),
             () = sleep(LONGEST) => "the restore did not finish within a day".to_owned(),
-            () = self.short_of_disk() => format!("{} has little free space", self.node.parts.me),
+            () = self.short_of_disk() => format!("{} has little free space", self.agent.node.parts.me),
         };
         self.conductor.abort().await;
         (running.await, Some(excuse))
@@ -190,24 +190,25 @@ impl RestoreRun {
     /// Returns when the node's own server may run short of space. A database can have grown much
     /// since its backup.
     async fn short_of_disk(&self) {
-        while self.node.slots.disk().is_none_or(|disk| disk.level == DiskLevel::Fine) {
+        while self.agent.slots.disk().is_none_or(|disk| disk.level == DiskLevel::Fine) {
             sleep(DISK_LOOK).await;
         }
     }
 
     async fn canary(&self, writer: NodeId) -> Result<Canary> {
-        if writer == self.node.parts.me {
-            return backup::canary(&self.node).await.map_err(anyhow::Error::msg);
+        if writer == self.agent.node.parts.me {
+            return backup::canary(&self.agent.node).await.map_err(anyhow::Error::msg);
         }
-        let asked = ask_node::<CommitCanary>(&self.node, writer, &());
+        let asked = ask_node::<CommitCanary>(&self.agent.node, writer, &());
         let answer = timeout(WRITER_WAIT, asked).await.context("no answer")??;
         answer.map_err(|problem| anyhow::Error::msg(problem.1))
     }
 }
 
 /// Begins the drill on this node when it is due. Runs until the process ends.
-pub(crate) async fn schedule(node: Arc<Node>, conductor: Arc<Conductor>) {
-    if let Err(why) = backup::clear_drill(&node).await {
+pub(crate) async fn schedule(agent: Arc<Agent>, conductor: Arc<Conductor>) {
+    let node = &agent.node;
+    if let Err(why) = backup::clear_drill(node).await {
         tracing::warn!(why, "cannot remove the files of an interrupted restore drill");
     }
     let (me, mut orphan) = (node.parts.me, None);
@@ -229,7 +230,7 @@ pub(crate) async fn schedule(node: Arc<Node>, conductor: Arc<Conductor>) {
         if !node.check_operation(Operation::RestoreDrill, None).notes.is_empty() {
             continue;
         }
-        let status = node.status();
+        let status = agent.status();
         let Some(coverage) = status.backups.as_ref().and_then(|b| b.coverage) else { continue };
         if rules::is_due(&document.backup, &coverage, state.valid_drills(), now)
             && let Some(plan) = plan(&status).ok().filter(|plan| plan.conductor == me)

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use quorate_agent::Node;
+use quorate_agent::Agent;
 use quorate_api::Endpoint;
 use quorate_api::drills::{
     BeginFault, ClearDrill, EndFault, Fault, FaultEnded, FaultRequest, Plan, StageDrill,
@@ -56,7 +56,7 @@ enum Stop {
 /// A drill under way.
 pub(super) struct Run {
     pub(super) conductor: Arc<Conductor>,
-    pub(super) node: Arc<Node>,
+    pub(super) agent: Arc<Agent>,
     pub(super) id: u64,
     pub(super) began: Instant,
     pub(super) at: u64,
@@ -83,7 +83,7 @@ impl Run {
         };
         self.began = Instant::now();
         let canary = credentials.as_ref().map(|c| Canary::start(c, self.began));
-        let eyes = Watch::start(&self.node, self.term, self.plan.writer);
+        let eyes = Watch::start(&self.agent.node, self.term, self.plan.writer);
         let mut trouble = staged.err();
         if let Some(canary) = &canary
             && let Err(stop) = self.take_steps(canary, &eyes).await
@@ -150,13 +150,13 @@ impl Run {
         let here = self.conductor.stage(&request);
         let Staged { role } =
             self.request_or::<StageDrill>(self.plan.writer, &request, here).await?;
-        let state = self.node.parts.consensus.state();
+        let state = self.agent.node.parts.consensus.state();
         let gateways = state.nodes.values().map(|n| n.gateway.clone()).collect();
         Ok(Credentials { role, password, gateways })
     }
 
     async fn clear(&self) -> Result<()> {
-        let writer = serving(&self.node.status()).context("there is no writer")?;
+        let writer = serving(&self.agent.status()).context("there is no writer")?;
         self.request_or::<ClearDrill>(writer, &(), self.conductor.clear()).await.map(drop)
     }
 
@@ -255,7 +255,7 @@ impl Run {
     }
 
     fn holds(&self, condition: &Condition, canary: &Canary) -> Result<(), String> {
-        let status = self.node.status();
+        let status = self.agent.status();
         match condition {
             Condition::AnyWriter => {
                 let since = self.hurt.map_or(0, |hurt| self.ms(hurt));
@@ -283,7 +283,7 @@ impl Run {
 
     /// Fails unless the cluster is healthy, and every copy counts that counted before the drill.
     fn is_whole(&self, status: &ClusterStatus) -> Result<(), String> {
-        healthy_writer(status, &self.node.parts.consensus.state().document())?;
+        healthy_writer(status, &self.agent.node.parts.consensus.state().document())?;
         if self.plan.drill == Drill::RegionCut {
             connected_region(status)?;
         }
@@ -322,8 +322,8 @@ impl Run {
     }
 
     async fn switch_over(&self, to: Option<NodeId>) -> Result<()> {
-        let term = self.node.parts.consensus.state().authority.term;
-        match self.node.propose(Change::PlanSwitchover { term, target: to }).await? {
+        let term = self.agent.node.parts.consensus.state().authority.term;
+        match self.agent.node.propose(Change::PlanSwitchover { term, target: to }).await? {
             Answer::Done => Ok(()),
             Answer::Refused { because } => bail!(because),
         }
@@ -358,7 +358,7 @@ impl Run {
         }
         self.wait_whole(deadline).await.map_err(|why| late(&why))?;
         for attempt in 0..BACK_MAX {
-            let writer = serving(&self.node.status());
+            let writer = serving(&self.agent.status());
             if writer == Some(self.plan.writer) {
                 break;
             }
@@ -374,7 +374,7 @@ impl Run {
             self.wait_moved(deadline).await;
             self.wait_whole(deadline).await.map_err(|why| late(&why))?;
         }
-        match serving(&self.node.status()) {
+        match serving(&self.agent.status()) {
             Some(writer) if writer == self.plan.writer => {}
             Some(other) => {
                 let words = format!(
@@ -391,14 +391,14 @@ impl Run {
 
     /// Waits until a switchover has ended or was cancelled.
     async fn wait_moved(&self, deadline: Instant) {
-        let mut state = self.node.parts.consensus.watch();
+        let mut state = self.agent.node.parts.consensus.watch();
         let settled = state.wait_for(|s| s.authority.switchover.is_none());
         let _ = tokio::time::timeout_at(deadline.into(), settled).await;
     }
 
     async fn wait_whole(&self, deadline: Instant) -> Result<(), String> {
         loop {
-            let Err(why) = self.is_whole(&self.node.status()) else { return Ok(()) };
+            let Err(why) = self.is_whole(&self.agent.status()) else { return Ok(()) };
             if Instant::now() > deadline {
                 return Err(why);
             }
@@ -418,7 +418,7 @@ impl Run {
             return (Measures::default(), Vec::new(), Vec::new());
         };
         let history = canary.stop().await;
-        if self.node.parts.consensus.state().authority.term > self.term {
+        if self.agent.node.parts.consensus.state().authority.term > self.term {
             let (carried, failed) = history.carried_and_failed();
             let text =
                 format!("requests carried over to the next writer: {carried}; failed: {failed}");
@@ -444,7 +444,7 @@ impl Run {
             replaced: self.replaced,
             led_anew: seen.led_anew,
         };
-        let targets = self.node.parts.consensus.state().document().targets.clone();
+        let targets = self.agent.node.parts.consensus.state().document().targets.clone();
         let checks = drill::judge(self.plan.drill, &measures, &course, &targets);
         let outcome = drill::outcome(&course, &checks);
         let record = Record {
@@ -452,7 +452,7 @@ impl Run {
             drill: self.plan.drill,
             at: self.at,
             seconds: self.began.elapsed().as_secs(),
-            conductor: self.node.parts.me,
+            conductor: self.agent.node.parts.me,
             writer: self.plan.writer,
             term: self.term,
             outcome,
@@ -471,7 +471,7 @@ impl Run {
         request: &E::Request,
         here: impl Future<Output = Result<E::Response, String>>,
     ) -> Result<E::Response> {
-        match node == self.node.parts.me {
+        match node == self.agent.node.parts.me {
             true => here.await.map_err(anyhow::Error::msg),
             false => self.request::<E>(node, request).await,
         }
@@ -483,16 +483,17 @@ impl Run {
         node: NodeId,
         request: &E::Request,
     ) -> Result<E::Response> {
-        if node == self.node.parts.me {
+        if node == self.agent.node.parts.me {
             bail!(
                 "a drill cannot inject a failure into the node that runs the drill ({})",
                 E::PATH
             );
         }
-        let answer = tokio::time::timeout(ORDER_WAIT, ask_node::<E>(&self.node, node, request))
-            .await
-            .with_context(|| format!("{node} does not answer"))?
-            .with_context(|| format!("cannot reach {node}"))?;
+        let answer =
+            tokio::time::timeout(ORDER_WAIT, ask_node::<E>(&self.agent.node, node, request))
+                .await
+                .with_context(|| format!("{node} does not answer"))?
+                .with_context(|| format!("cannot reach {node}"))?;
         answer.map_err(|problem| anyhow::anyhow!("{node}: {}", problem.sentence()))
     }
 }

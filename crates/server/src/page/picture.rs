@@ -124,7 +124,7 @@ impl Source for Local {
         let Self { api, live } = self;
         let meter = tokio::time::timeout(METER_WAIT, api.meter.read());
         let checks = async { Some(checklist(api, live.unlogged.get(api)).await) };
-        let earlier = api.node.status();
+        let earlier = api.agent.status();
         let panels = async {
             let mut panels = Vec::new();
             for subsystem in api.subsystems.iter() {
@@ -138,7 +138,7 @@ impl Source for Local {
         let state = api.node.parts.consensus.state();
         let document = state.document_copy();
         Picture {
-            status: api.node.status(),
+            status: api.agent.status(),
             traffic: metrics
                 .ok()
                 .and_then(Result::ok)
@@ -163,7 +163,7 @@ impl Source for Local {
     fn lags(&self, period: Period) -> LagHistory {
         let from = wall_millis().saturating_sub(period.length().as_millis() as u64);
         let state = self.api.node.parts.consensus.state();
-        let points = |n| (n, self.api.node.lags.history(n, from, CHART_POINTS_MAX));
+        let points = |n| (n, self.api.agent.lags.history(n, from, CHART_POINTS_MAX));
         state.data_nodes().map(points).filter(|(_, points)| !points.is_empty()).collect()
     }
 

@@ -14,8 +14,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_agent::node::wall_millis;
-use quorate_agent::shared::disk_mark;
-use quorate_agent::shared::durable_file;
+use quorate_agent::shared::{disk_mark, durable_file};
 use quorate_core::document::Document;
 use quorate_link::{Authority, Identity};
 use quorate_postgres::{ServerOptions, discard_restore, replacement};

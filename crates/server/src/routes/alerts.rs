@@ -36,7 +36,7 @@ async fn list(api: Api, ask: NodeQuery) -> Reply<Alerts> {
         }
     }
     let state = api.node.parts.consensus.state();
-    let told = quorate_agent::features::alerts::told(&api.node, &state);
+    let told = quorate_agent::features::alerts::told(&api.agent.alerts, &state);
     Ok(AlertList { alerts: told, silences: state.alerts.silences.clone() })
 }
 
@@ -87,7 +87,7 @@ async fn unsilence(api: Api, ask: UnsilenceRequest) -> Reply<Unsilence> {
 async fn lag(api: Api, ask: LagQuery) -> Reply<Lag> {
     check_member(&api, ask.node)?;
     let from = wall_millis().saturating_sub(ask.minutes.saturating_mul(60_000));
-    let lags = &api.node.lags;
+    let lags = &api.agent.lags;
     let points = lags.history(ask.node, from, ask.points);
     Ok(LagHistory { node: ask.node, points, lately: lags.percentiles(ask.node) })
 }

@@ -55,7 +55,7 @@ pub(super) fn routes() -> Routes {
 }
 
 async fn status(api: Api, (): ()) -> Reply<Status> {
-    Ok(api.node.status())
+    Ok(api.agent.status())
 }
 
 async fn events(api: Api, (): ()) -> Reply<Events> {
@@ -75,7 +75,7 @@ pub(crate) async fn checklist(api: &Api, unlogged: Option<UnloggedTables>) -> Ve
     };
     let drills: Vec<_> = state.valid_drills().cloned().collect();
     let facts = quorate_advisor::review::Facts {
-        status: &api.node.status(),
+        status: &api.agent.status(),
         document: &state.document(),
         drills: &drills,
         validations: &state.validations,
@@ -115,7 +115,7 @@ async fn check_combinations(api: Api, ask: CombinationsQuery) -> Reply<Combinati
 fn check_target(api: &Api, to: Option<NodeId>, allow_unfit: bool) -> Result<(), Problem> {
     api.node.parts.consensus.state().check_leads().map_err(refused)?;
     let Some(to) = to else { return Ok(()) };
-    let status = api.node.status();
+    let status = api.agent.status();
     if !status.nodes.contains_key(&to) {
         return Err(refused(format!("there is no node {to}")));
     }
@@ -158,7 +158,7 @@ async fn switchover(api: Api, ask: SwitchoverRequest) -> Reply<Switchover> {
 pub(crate) async fn hand_over(api: &Api, ask: SwitchoverRequest) -> Reply<Switchover> {
     let SwitchoverRequest { to, allow_unfit } = ask;
     check_target(api, to, allow_unfit)?;
-    let status = api.node.status();
+    let status = api.agent.status();
     // Without a target, the election could prefer the present writer to an unfit standby.
     let best = status.candidates.iter().find(|c| c.suits_switchover() || c.unfit);
     let to = to.or(best.filter(|best| best.unfit).map(|best| best.node));
@@ -287,7 +287,7 @@ async fn restart(api: Api, ask: RestartRequest) -> Reply<Restart> {
     if api.node.parts.database.is_none() {
         return Err(refused(format!("{me} is a witness: it has no server to restart")));
     }
-    let status = api.node.status();
+    let status = api.agent.status();
     if status.writer == Some(me) && status.candidates.iter().any(|c| c.suits_switchover()) {
         return Err(refused(format!(
             "{me} is the writer: use `quorate restart --rolling`, or `quorate switchover` first"
@@ -311,10 +311,10 @@ pub(crate) async fn rebuild_node(api: &Api, node: Option<NodeId>) -> Reply<Rebui
     if let Some(reply) = forward::<Rebuild>(api, node, &RebuildRequest { node }).await {
         return reply;
     }
-    let status = api.node.status();
+    let status = api.agent.status();
     // A lost writer's last report may still say that it writes.
     let serving = writes(&status).is_some_and(|writer| writer != status.me);
-    if !serving && !api.node.following.source_serves(&api.node.parts.consensus.state()) {
+    if !serving && !api.agent.following.source_serves(&api.node.parts.consensus.state()) {
         return Err(refused(
             "no other node is the writer: Quorate does not delete a data directory that may be \
              the last one",
@@ -406,7 +406,7 @@ async fn standalone(api: Api, (): ()) -> Reply<Standalone> {
     if api.node.parts.database.is_none() {
         return Err(refused(format!("{me} is a witness: it has no data directory")));
     }
-    let status = api.node.status();
+    let status = api.agent.status();
     let is_last =
         status.nodes.len() == 1 && status.voters.len() == 1 && status.nodes.contains_key(&me);
     if !is_last {

@@ -13,7 +13,7 @@ pub(super) fn routes() -> Routes {
 }
 
 async fn drain(api: Api, DrainRequest { node }: DrainRequest) -> Reply<Drain> {
-    let status = api.node.status();
+    let status = api.agent.status();
     if status.writer == Some(node) && !status.candidates.iter().any(|it| it.suits_switchover()) {
         let reasons = status.candidates.iter().map(|it| format!("\n  {}: {}", it.node, it.because));
         return Err(refused(format!(

@@ -42,7 +42,7 @@ fn planned(api: &Api, drill: Drill) -> Result<Plan, Problem> {
     let document = api.node.parts.consensus.state().document();
     let combines = api.node.check_operation(Operation::of_drill(drill), None).refusal();
     combines
-        .and_then(|()| plan::plan(drill, &api.node.status(), &document))
+        .and_then(|()| plan::plan(drill, &api.agent.status(), &document))
         .map_err(|why| refused(format!("the drill {drill} cannot run now: {why}")))
 }
 

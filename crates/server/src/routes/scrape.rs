@@ -25,7 +25,7 @@ async fn counters(api: &Api) -> Result<quorate_gateway::Metrics, Problem> {
 async fn exposition(api: &Api) -> Result<String, Problem> {
     let snapshot = metrics::Snapshot {
         raft_timeouts: api.node.parts.consensus.timeouts(),
-        status: api.node.status(),
+        status: api.agent.status(),
         gateway: counters(api).await?,
         events: api.node.parts.consensus.state().events.back().map_or(0, |e| e.seq),
         process: metrics::process(),

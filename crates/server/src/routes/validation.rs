@@ -14,7 +14,8 @@ pub(super) fn routes() -> Routes {
 
 async fn validate(api: Api, ask: ValidateRequest) -> Reply<Validate> {
     let work = |_| async {
-        let ran = run_for_person(&api.node, ask.name.as_deref()).await.map_err(refused)?;
+        let ran =
+            run_for_person(&api.agent.validation, ask.name.as_deref()).await.map_err(refused)?;
         Ok(Validations { node: api.node.parts.me, ran })
     };
     on_writer::<Validate, _>(&api, &ask, work).await

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quorate_agent::Node;
+use quorate_agent::features;
 use quorate_api::status::ClusterStatus;
 use quorate_core::document::Document;
 use quorate_core::finding::Finding;
@@ -17,11 +17,11 @@ use crate::context::{Api, Panel, Routes, Subsystem};
 use crate::exposition::Out;
 use crate::web::problem::Problem;
 
-pub(super) struct Backups(pub Arc<Node>);
+pub(super) struct Backups(pub Arc<features::backup::Backups>);
 
 impl Subsystem for Backups {
     fn start(self: Arc<Self>) {
-        quorate_tasks::spawn("backups", quorate_agent::features::backup::run(Arc::clone(&self.0)));
+        quorate_tasks::spawn("backups", features::backup::run(Arc::clone(&self.0)));
     }
 
     fn routes() -> Routes {

@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quorate_agent::Node;
+use quorate_agent::Agent;
 use quorate_api::link::{NodeTrust, RotateCa, RotationRequest};
 use quorate_api::status::ClusterStatus;
 use quorate_core::finding::Finding;
@@ -23,8 +23,8 @@ use crate::exposition::Out;
 pub(super) struct Ca(Arc<OwnTrust>);
 
 impl Ca {
-    pub(super) fn new(node: &Arc<Node>, config: &Config) -> Self {
-        Self(Arc::new(OwnTrust::new(node, config)))
+    pub(super) fn new(agent: &Arc<Agent>, config: &Config) -> Self {
+        Self(Arc::new(OwnTrust::new(agent, config)))
     }
 }
 
@@ -46,7 +46,7 @@ impl Subsystem for Ca {
     }
 
     fn findings(&self) -> Vec<Finding> {
-        let consensus = &self.0.node.parts.consensus;
+        let consensus = &self.0.agent.node.parts.consensus;
         let stage = consensus.state().ca_rotation.stage.filter(|_| consensus.is_leader());
         Vec::from_iter(stage.map(|stage| {
             let option = if stage == CaStage::Cancelling { " --cancel" } else { "" };
@@ -66,7 +66,7 @@ impl Subsystem for Ca {
     fn serve_call(&self, call: RemoteCall) -> BoxFuture<'_, Option<RemoteCall>> {
         Box::pin(async {
             let Ok(request) = linked::Call::deserialize(&call.message) else { return Some(call) };
-            Box::pin(linked::serve(&self.0.node, request, call.stream)).await;
+            Box::pin(linked::serve(&self.0.agent, request, call.stream)).await;
             None
         })
     }

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
-use quorate_agent::Node;
+use quorate_agent::Agent;
 use quorate_agent::features::follow::call::Call;
 use quorate_api::status::ClusterStatus;
 use quorate_core::finding::Finding;
@@ -27,18 +27,18 @@ use crate::exposition::Out;
 const SETTLING: Duration = Duration::from_secs(3);
 
 /// The node, and when it last had no finding.
-pub(super) struct Follow(Arc<Node>, Mutex<Instant>);
+pub(super) struct Follow(Arc<Agent>, Mutex<Instant>);
 
 impl Follow {
-    pub(super) fn new(node: &Arc<Node>, config: &Config) -> Self {
-        node.following.set_routes(config.file.follow_routes.clone());
-        Self(Arc::clone(node), Mutex::new(Instant::now()))
+    pub(super) fn new(agent: &Arc<Agent>, config: &Config) -> Self {
+        agent.following.set_routes(config.file.follow_routes.clone());
+        Self(Arc::clone(agent), Mutex::new(Instant::now()))
     }
 }
 
 impl Subsystem for Follow {
     fn start(self: Arc<Self>) {
-        quorate_agent::features::follow::start(&self.0);
+        quorate_agent::features::follow::start(&self.0.following);
     }
 
     fn routes() -> Routes {
@@ -47,8 +47,8 @@ impl Subsystem for Follow {
 
     /// A witness reads no archive, so it may not know the lag.
     fn findings(&self) -> Vec<Finding> {
-        let node = &self.0;
-        let status = node.following.status(node, &node.parts.consensus.state());
+        let node = &self.0.node;
+        let status = self.0.following.status(&node.parts.consensus.state());
         let mut all = status
             .filter(|_| node.parts.database.is_some())
             .map(|s| s.findings())
@@ -74,7 +74,7 @@ impl Subsystem for Follow {
         Box::pin(async {
             let Ok(request) = Call::deserialize(&call.message) else { return Some(call) };
             Box::pin(quorate_agent::features::follow::serve(
-                Arc::clone(&self.0),
+                Arc::clone(&self.0.following),
                 request,
                 call.stream,
             ))

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate_agent::Node;
+use quorate_agent::features::follow::Following;
 use quorate_agent::shared::durable_file;
+use quorate_agent::{Agent, Node};
 use quorate_api::link::HostNames;
 use quorate_api::status::ClusterStatus;
 use quorate_core::finding::Finding;
@@ -30,6 +31,7 @@ const PREFETCH_EVERY: Duration = Duration::from_secs(10);
 
 pub(super) struct Names {
     node: Arc<Node>,
+    following: Arc<Following>,
     file: PathBuf,
     finding: watch::Sender<Option<Finding>>,
 }
@@ -44,9 +46,14 @@ pub(crate) fn remember_addresses(config: &Config) {
 }
 
 impl Names {
-    pub(super) fn new(node: &Arc<Node>, config: &Config) -> Self {
+    pub(super) fn new(agent: &Agent, config: &Config) -> Self {
         let file = config.dir.join(FILE);
-        Self { node: Arc::clone(node), file, finding: watch::Sender::default() }
+        Self {
+            node: Arc::clone(&agent.node),
+            following: Arc::clone(&agent.following),
+            file,
+            finding: watch::Sender::default(),
+        }
     }
 
     async fn keep_current(self: Arc<Self>) {
@@ -55,7 +62,7 @@ impl Names {
             self.node.parts.links.keep_names();
             let state = self.node.parts.consensus.state();
             for link in state.linked_clusters().flat_map(|it| it.links) {
-                Resolver::system().keep(&self.node.following.route(link));
+                Resolver::system().keep(&self.following.route(link));
             }
             self.finding.send_replace(self.trouble().await);
             let book = Resolver::system().book();

@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quorate_agent::Node;
+use quorate_agent::features;
 use quorate_api::status::ClusterStatus;
 use quorate_core::document::Document;
 use quorate_core::finding::Finding;
@@ -18,11 +18,11 @@ use crate::context::{Api, Panel, Routes, Subsystem};
 use crate::exposition::Out;
 use crate::web::problem::Problem;
 
-pub(super) struct Regions(pub Arc<Node>);
+pub(super) struct Regions(pub Arc<features::regions::Regions>);
 
 impl Subsystem for Regions {
     fn start(self: Arc<Self>) {
-        quorate_tasks::spawn("regions", quorate_agent::features::regions::run(Arc::clone(&self.0)));
+        quorate_tasks::spawn("regions", features::regions::run(Arc::clone(&self.0)));
     }
 
     fn routes() -> Routes {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use maud::html;
-use quorate_agent::Node;
+use quorate_agent::Agent;
 use quorate_api::shards::{
     CreateShards, CreateShardsRequest, GroupReport, JoinShards, JoinShardsRequest, LeaveShards,
     RemoveWorker, RemoveWorkerRequest, ResumeShards, ResumeShardsRequest, ShardGroups, ShardsPoint,
@@ -38,8 +38,8 @@ pub(super) struct Shards {
 }
 
 impl Shards {
-    pub(super) fn new(node: &Arc<Node>) -> Self {
-        Self { context: Context::new(node), shown: Memo::default() }
+    pub(super) fn new(agent: &Arc<Agent>) -> Self {
+        Self { context: Context::new(agent), shown: Memo::default() }
     }
 }
 

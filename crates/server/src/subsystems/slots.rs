@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quorate_agent::Node;
+use quorate_agent::{Agent, features};
 use quorate_api::slots::SlotsReport;
 use quorate_api::status::ClusterStatus;
 use quorate_core::finding::Finding;
@@ -19,20 +19,20 @@ use crate::exposition::Out;
 use crate::memo::Memo;
 
 pub(super) struct Slots {
-    node: Arc<Node>,
+    local: Arc<features::slots::Slots>,
     /// The last report about the writer's slots.
     report: Memo<SlotsReport>,
 }
 
 impl Slots {
-    pub(super) fn new(node: &Arc<Node>) -> Self {
-        Self { node: Arc::clone(node), report: Memo::default() }
+    pub(super) fn new(agent: &Agent) -> Self {
+        Self { local: Arc::clone(&agent.slots), report: Memo::default() }
     }
 }
 
 impl Subsystem for Slots {
     fn start(self: Arc<Self>) {
-        quorate_tasks::spawn("slots", quorate_agent::features::slots::run(Arc::clone(&self.node)));
+        quorate_tasks::spawn("slots", features::slots::run(Arc::clone(&self.local)));
     }
 
     fn routes() -> Routes {
@@ -40,11 +40,11 @@ impl Subsystem for Slots {
     }
 
     fn findings(&self) -> Vec<Finding> {
-        self.node.slots.findings()
+        self.local.findings()
     }
 
     fn metrics(&self, _: &ClusterStatus, out: &mut Out<'_>) -> fmt::Result {
-        metrics::encode(&self.node.slots.report(&self.node), out)
+        metrics::encode(&self.local.report(), out)
     }
 
     fn panel<'a>(

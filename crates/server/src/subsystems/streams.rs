@@ -11,7 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quorate_agent::Node;
+use quorate_agent::Agent;
 use quorate_api::status::ClusterStatus;
 use quorate_api::streams::{StreamReport, StreamState};
 use quorate_core::document::Document;
@@ -56,8 +56,11 @@ pub(super) struct ChangeStreams {
 }
 
 impl ChangeStreams {
-    pub(super) fn new(node: &Arc<Node>) -> Self {
-        Self { feeds: Feeds::new(Arc::clone(node)), shown: Memo::default() }
+    pub(super) fn new(agent: &Agent) -> Self {
+        Self {
+            feeds: Feeds::new(Arc::clone(&agent.node), Arc::clone(&agent.slots)),
+            shown: Memo::default(),
+        }
     }
 }
 

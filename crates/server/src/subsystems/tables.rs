@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate_agent::Node;
+use quorate_agent::Agent;
 use quorate_api::status::ClusterStatus;
 use quorate_api::tables::{AREA, NODE_PROBLEM, NODE_SILENT, Status};
 use quorate_core::finding::Finding;
@@ -45,7 +45,7 @@ const HANDSHAKE_WAIT: Duration = Duration::from_secs(10);
 
 /// This node's quorum tables, which use no thread or file until the cluster switches them on.
 pub(crate) struct Tables {
-    node: Arc<Node>,
+    agent: Arc<Agent>,
     config: Config,
     tls: Arc<TlsSource>,
     running: OnceLock<(Handle, Arc<quorate_tables::Node>)>,
@@ -88,7 +88,7 @@ impl Subsystem for Tables {
         // A node that is down has a finding of the cluster.
         let is_down = |name: &str| NodeId::new(name).is_ok_and(|node| !self.is_alive(node));
         findings.retain(|finding| finding.id != NODE_SILENT || !is_down(&finding.subject));
-        findings.extend(backup::omission(&self.node));
+        findings.extend(backup::omission(&self.agent));
         findings
     }
 
@@ -122,9 +122,9 @@ impl Subsystem for Tables {
 }
 
 impl Tables {
-    pub(super) fn new(node: &Arc<Node>, config: &Config, tls: &Arc<TlsSource>) -> Self {
-        let (node, config, tls) = (Arc::clone(node), config.clone(), Arc::clone(tls));
-        Self { node, config, tls, running: OnceLock::new(), problem: Mutex::default() }
+    pub(super) fn new(agent: &Arc<Agent>, config: &Config, tls: &Arc<TlsSource>) -> Self {
+        let (agent, config, tls) = (Arc::clone(agent), config.clone(), Arc::clone(tls));
+        Self { agent, config, tls, running: OnceLock::new(), problem: Mutex::default() }
     }
 
     /// The state of all tables. `None` if the cluster has never switched quorum tables on.
@@ -132,10 +132,10 @@ impl Tables {
         if let Some((_, tables)) = self.running.get() {
             return Some(tables.status());
         }
-        let state = self.node.parts.consensus.state();
+        let state = self.agent.node.parts.consensus.state();
         let problem = self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let because = problem.unwrap_or_else(|| "it is starting".to_owned());
-        let me = self.node.parts.me;
+        let me = self.agent.node.parts.me;
         let sentence = format!("{me} has not opened its store of quorum tables: {because}");
         let findings = vec![Finding::new(AREA, NODE_PROBLEM, sentence).about(me)];
         (!state.tables.is_unused()).then(|| Status::new(&state, &[].into()).with_findings(findings))
@@ -144,7 +144,7 @@ impl Tables {
     async fn run(self: Arc<Self>) {
         let (config, tls) = (&self.config, &self.tls);
         let tables = loop {
-            let (me, dir) = (self.node.parts.me, config.tables_dir());
+            let (me, dir) = (self.agent.node.parts.me, config.tables_dir());
             match quorate_tables::Node::open(me, &dir, self.clone(), self.clone()).await {
                 Ok(tables) => break Arc::new(tables),
                 Err(error) => self.set_problem(error.to_string()),
@@ -152,7 +152,7 @@ impl Tables {
             sleep(RETRY_PAUSE).await;
         };
         drop(self.running.set((Handle::current(), Arc::clone(&tables))));
-        drop(self.node.backups.tables.set(Box::new(backup::Source::new(&tables))));
+        drop(self.agent.backups.tables.set(Box::new(backup::Source::new(&tables))));
         quorate_tasks::spawn(
             "tables-restore",
             restore::run(Arc::clone(&self), Arc::clone(&tables)),
@@ -221,16 +221,19 @@ fn unavailable(error: &quorate_consensus::Error) -> Rejection {
 
 impl Cluster for Tables {
     fn watch(&self) -> watch::Receiver<Arc<State>> {
-        self.node.parts.consensus.watch()
+        self.agent.node.parts.consensus.watch()
     }
 
     fn read(&self) -> BoxFuture<'_, Result<Arc<State>, Rejection>> {
-        Box::pin(async { self.node.parts.consensus.read().await.map_err(|e| unavailable(&e)) })
+        Box::pin(async {
+            self.agent.node.parts.consensus.read().await.map_err(|e| unavailable(&e))
+        })
     }
 
     fn propose(&self, change: TablesChange) -> BoxFuture<'_, Result<(), Rejection>> {
         Box::pin(async {
-            match self.node.propose(Change::Tables { change }).await.map_err(|e| unavailable(&e))? {
+            let answer = self.agent.node.propose(Change::Tables { change }).await;
+            match answer.map_err(|e| unavailable(&e))? {
                 Answer::Done => Ok(()),
                 Answer::Refused { because } => Err(Rejection::Refused(because)),
             }
@@ -238,15 +241,15 @@ impl Cluster for Tables {
     }
 
     fn is_alive(&self, node: NodeId) -> bool {
-        let silence = self.node.parts.health.silence_of(node);
-        node == self.node.parts.me || silence.is_some_and(|silence| silence < SILENCE_MAX)
+        let silence = self.agent.node.parts.health.silence_of(node);
+        node == self.agent.node.parts.me || silence.is_some_and(|silence| silence < SILENCE_MAX)
     }
 }
 
 impl Dial for Tables {
     fn dial(&self, node: NodeId) -> BoxFuture<'_, std::io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
-            let stream = self.node.parts.links.dial(node, Kind::Tables).await;
+            let stream = self.agent.node.parts.links.dial(node, Kind::Tables).await;
             Ok(Box::new(stream.map_err(std::io::Error::other)?) as Box<dyn Stream>)
         })
     }

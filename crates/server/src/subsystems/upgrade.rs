@@ -8,7 +8,7 @@ use anyhow::Context;
 use futures_util::future::BoxFuture;
 use maud::html;
 use quorate_agent::features::follow::call::open_http;
-use quorate_agent::{Database, Node};
+use quorate_agent::{Agent, Database};
 use quorate_api::copies::Revision;
 use quorate_api::status::ClusterStatus;
 use quorate_api::upgrade::{
@@ -36,19 +36,19 @@ const AREA: &str = "upgrade";
 const FOLLOWER_CHECK_WAIT: Duration = Duration::from_secs(120);
 
 pub(super) struct Upgrades {
-    node: Arc<Node>,
+    agent: Arc<Agent>,
     upgrade_progress: Arc<UpgradeProgress>,
     /// The writer's last report.
     shown: Memo<UpgradeReport>,
 }
 
 impl Upgrades {
-    pub(super) fn new(node: &Arc<Node>) -> Self {
-        Self { node: Arc::clone(node), upgrade_progress: Arc::default(), shown: Memo::default() }
+    pub(super) fn new(agent: &Arc<Agent>) -> Self {
+        Self { agent: Arc::clone(agent), upgrade_progress: Arc::default(), shown: Memo::default() }
     }
 
     fn report(&self) -> Option<UpgradeReport> {
-        commands::report(&self.node.parts.consensus.state(), &self.upgrade_progress)
+        commands::report(&self.agent.node.parts.consensus.state(), &self.upgrade_progress)
     }
 }
 
@@ -56,7 +56,7 @@ impl Subsystem for Upgrades {
     fn start(self: Arc<Self>) {
         quorate_tasks::spawn(
             "upgrade",
-            quorate_upgrade::run(Arc::clone(&self.node), Arc::clone(&self.upgrade_progress)),
+            quorate_upgrade::run(Arc::clone(&self.agent), Arc::clone(&self.upgrade_progress)),
         );
     }
 
@@ -70,7 +70,9 @@ impl Subsystem for Upgrades {
     }
 
     fn findings(&self) -> Vec<Finding> {
-        let (Some(report), me) = (self.report(), self.node.parts.me) else { return Vec::new() };
+        let (Some(report), me) = (self.report(), self.agent.node.parts.me) else {
+            return Vec::new();
+        };
         let stuck = report.progress.problem.as_ref().map(|problem| {
             Finding::new(
                 AREA,
@@ -82,7 +84,7 @@ impl Subsystem for Upgrades {
         });
         let is_detached =
             report.stage == UpgradeStage::Detached && !(report.simple && report.switched);
-        let detached = (is_detached && self.node.reigning.borrow().is_some())
+        let detached = (is_detached && self.agent.node.reigning.borrow().is_some())
             .then(|| Finding::new(AREA, "upgrade-detached", report.line()));
         stuck.into_iter().chain(detached).collect()
     }
@@ -116,7 +118,7 @@ impl Subsystem for Upgrades {
         if incoming.kind != Kind::Spare {
             return Some(incoming);
         }
-        let parts = &self.node.parts;
+        let parts = &self.agent.node.parts;
         parts
             .consensus
             .state()
@@ -158,7 +160,7 @@ async fn check_and_begin(
     let own_lacks = check::on_host(database, &needs).await;
     checked.obstacles.extend(lacks_of_hosts(api, &needs, Some(&own_lacks)).await);
     for follower in state.lead.partners() {
-        let lacks = Box::pin(lacks_of_follower(&api.node, follower, &needs)).await;
+        let lacks = Box::pin(lacks_of_follower(&api.agent, follower, &needs)).await;
         let lacks = lacks.unwrap_or_else(|why| {
             vec![format!(
                 "cannot check its hosts ({why:#}). Let it answer, upgrade its Quorate, or run \
@@ -228,11 +230,11 @@ async fn lacks_of_hosts(api: &Api, needs: &HostNeeds, own: Option<&Vec<String>>)
 }
 
 async fn lacks_of_follower(
-    node: &Node,
+    agent: &Agent,
     follower: &Partner,
     needs: &HostNeeds,
 ) -> anyhow::Result<Vec<String>> {
-    let (_, address) = node.following.remote_status(follower).context("it does not answer")?;
+    let (_, address) = agent.following.remote_status(follower).context("it does not answer")?;
     let stream = open_http(&address, follower).await?;
     let asked = client::ask(stream, client::Ask::of::<CheckUpgradeHosts>(needs)?);
     let answer = timeout(FOLLOWER_CHECK_WAIT, asked).await.context("it answers too slowly")??;

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_agent::Node;
+use quorate_agent::features::symptoms::Reported;
 use quorate_core::gateway::{CutOffWatch, Obstacle, OwnFacts};
 use quorate_core::limits::{CUT_OFF_AFTER, WORD_FRESH};
 use quorate_core::{Moment, NodeId};
@@ -15,6 +16,7 @@ const DIAL_AGAIN: Duration = Duration::from_millis(250);
 
 pub(super) struct Reach {
     node: Arc<Node>,
+    symptoms: Arc<Reported>,
     known: Mutex<Known>,
 }
 
@@ -30,7 +32,7 @@ struct Known {
 }
 
 impl Reach {
-    pub(super) fn new(node: Arc<Node>) -> Arc<Self> {
+    pub(super) fn new(node: Arc<Node>, symptoms: Arc<Reported>) -> Arc<Self> {
         let now = clock::now();
         let known = Known {
             watch: CutOffWatch::new(now),
@@ -39,7 +41,7 @@ impl Reach {
             failed_dials: None,
             served: now,
         };
-        Arc::new(Self { node, known: Mutex::new(known) })
+        Arc::new(Self { node, symptoms, known: Mutex::new(known) })
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -64,7 +66,7 @@ impl Reach {
         }
         // A missing majority has a finding of its own.
         let is_own_fault = !matches!(obstacle, Some(Obstacle::NoMajority(_)));
-        node.symptoms.set_gateway_closed(why.clone().filter(|_| is_own_fault));
+        self.symptoms.set_gateway_closed(why.clone().filter(|_| is_own_fault));
         why.map(|why| format!("{why}."))
     }
 

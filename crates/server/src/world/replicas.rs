@@ -75,7 +75,7 @@ impl Cluster {
             }
             let age = match state.lead.leads() {
                 true => marks.ends.age(server.replayed, now),
-                false => self.node.following.lag(authority.term, server.replayed),
+                false => self.following.lag(authority.term, server.replayed),
             };
             let lag = lags.and_then(|l| l.get(node)).filter(|lag| lag.broken_ms.is_some());
             let distance = self.distance(state, *node);

@@ -14,7 +14,8 @@ use quorate_core::finding::Finding;
 use quorate_core::findings::{coordinated_peer, no_majority};
 use quorate_link::clock;
 
-use crate::node::{Node, wall_millis};
+use super::Alerts;
+use crate::node::wall_millis;
 use crate::shared::durable_file;
 
 /// The alert `no-majority` of this node.
@@ -78,28 +79,28 @@ impl Led {
 }
 
 /// Raises the alert when a leader has been missing for long, and ends it when there is one again.
-pub(crate) fn look_for_leader(node: &Arc<Node>, led: &mut Led) {
-    let me = node.parts.me;
-    let state = node.parts.consensus.state();
+pub(crate) fn look_for_leader(alerts: &Arc<Alerts>, led: &mut Led) {
+    let me = alerts.node.parts.me;
+    let state = alerts.node.parts.consensus.state();
     // A node that has left, or has not joined yet, needs no leader.
     let is_member = !state.cluster_id.is_empty() && state.nodes.contains_key(&me);
     // If another node knows a leader, the voters have a majority, and the leader sends the alerts.
     let is_led = !is_member
-        || node.parts.consensus.leader().borrow().is_some()
-        || node.with_view(coordinated_peer).is_some();
-    let alert = match led.look(is_led, node.no_majority.get().is_some(), clock::now()) {
+        || alerts.node.parts.consensus.leader().borrow().is_some()
+        || alerts.node.with_view(coordinated_peer).is_some();
+    let alert = match led.look(is_led, alerts.no_majority.get().is_some(), clock::now()) {
         None => return,
         Some(false) => None,
         Some(true) => {
-            let Finding { severity, sentence, .. } = node.with_view(no_majority);
+            let Finding { severity, sentence, .. } = alerts.node.with_view(no_majority);
             tracing::error!("{sentence}");
             let key = Key { rule: Rule::NoMajority, subject: me.to_string() };
             Some(Alert { key, severity, since: wall_millis(), sentence })
         }
     };
-    node.no_majority.set(alert);
-    let node = Arc::clone(node);
-    tokio::task::spawn_blocking(move || node.no_majority.save());
+    alerts.no_majority.set(alert);
+    let alerts = Arc::clone(alerts);
+    tokio::task::spawn_blocking(move || alerts.no_majority.save());
 }
 
 #[cfg(test)]

@@ -9,24 +9,24 @@ use std::time::Duration;
 
 use quorate_backup::{Archiver, Progress};
 use quorate_core::backup::{ARCHIVE_FORMAT, ArchiveRecord, Gap, Lineage};
-use quorate_core::compatibility::FOLDER_FORMAT;
 use quorate_core::lag::Ends;
+use quorate_core::state::Left;
 use quorate_core::{Lsn, Term, TimelineId};
 use quorate_link::clock;
 use quorate_replication::Quorum;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::folder::{Admission, admit, left};
-use super::{Failure, Place, apart, lock};
+use super::folder::{Admission, admit, ban, left};
+use super::older_releases::all_fill_holes;
+use super::{Backups, Failure, Place, apart, lock};
 use crate::database::Database;
-use crate::node::Node;
-use crate::node::while_writer::{Turn, WriterWork, while_writer};
+use crate::node::while_writer::{Turn, WriterWork, while_writer_with};
+use crate::node::{Node, Reigning};
 use crate::shared::limits::{
     ARCHIVE_FLUSH_LOOK, ARCHIVE_FLUSH_WAIT, ARCHIVE_LOOK, ARCHIVE_RETRY, ARCHIVE_SEAL_WAIT,
     SEGMENT_END_WAIT,
 };
-use crate::term::reign::Reigning;
 
 /// The archiver's progress in one term.
 #[derive(Debug)]
@@ -62,60 +62,66 @@ struct Work {
 }
 
 /// Runs until the process ends.
-pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
-    Box::pin(while_writer(node, WalArchive(database))).await;
+pub(super) async fn run(backups: Arc<Backups>, database: Arc<Database>) {
+    let (node, bans) = (Arc::clone(&backups.node), backups.left.subscribe());
+    Box::pin(while_writer_with(node, bans, WalArchive { backups, database })).await;
 }
 
 /// The archiving of a database's WAL.
-struct WalArchive(Arc<Database>);
+struct WalArchive {
+    backups: Arc<Backups>,
+    database: Arc<Database>,
+}
 
-impl WriterWork for WalArchive {
+impl WriterWork<Option<Left>> for WalArchive {
     type Plan = Work;
 
-    fn plan(node: &Node, reign: &Reigning) -> Option<Work> {
+    fn plan(node: &Node, reign: &Reigning, remembered: &Option<Left>) -> Option<Work> {
         let (timeline, forks) = (reign.lineage.timeline, reign.lineage.forks.clone());
         let (lineage, place) = (Lineage { timeline, forks }, Place::of(node).ok()?);
-        Some(Work { term: reign.term, lineage, place, is_left: left(node).is_some() })
+        let is_left = ban(node, remembered.clone()).is_some();
+        Some(Work { term: reign.term, lineage, place, is_left })
     }
 
-    async fn work(&mut self, turn: Turn<Work>) {
-        let (node, work) = (&turn.node, &turn.plan);
-        node.backups.begin(work);
-        let opened = lock(&node.backups.archiving).as_ref().and_then(|a| a.opened.clone());
+    async fn work(&mut self, turn: Turn<Work, Option<Left>>) {
+        let (backups, work) = (&self.backups, &turn.plan);
+        backups.begin(work);
+        let opened = lock(&backups.archiving).as_ref().and_then(|a| a.opened.clone());
         if let Some((place, _)) = opened.filter(|(place, _)| *place != work.place) {
             let former = Work { place, ..work.clone() };
-            let _ = timeout(ARCHIVE_SEAL_WAIT, seal(node, &self.0, &former)).await;
-            lock(&node.backups.archiving).iter_mut().for_each(|a| a.opened = None);
+            let _ = timeout(ARCHIVE_SEAL_WAIT, seal(backups, &self.database, &former)).await;
+            lock(&backups.archiving).iter_mut().for_each(|a| a.opened = None);
         }
         // The archive may never answer.
         tokio::select! {
-            never = archive(node, &self.0, work) => match never {},
+            never = archive(backups, &self.database, work) => match never {},
             () = turn.over() => {}
         }
     }
 
-    fn rest(&mut self, node: &Node) {
-        *lock(&node.backups.archiving) = None;
+    fn rest(&mut self, _: &Node) {
+        *lock(&self.backups.archiving) = None;
     }
 }
 
-async fn archive(node: &Node, database: &Database, work: &Work) -> Infallible {
+async fn archive(backups: &Backups, database: &Database, work: &Work) -> Infallible {
+    let node = &backups.node;
     let mut released = node.parts.aggregator.watch();
     let mut begun: Option<Archiver> = None;
     loop {
         let archiver = match begun.take() {
             Some(archiver) => Ok(archiver),
-            None => start(node, database, work).await,
+            None => start(backups, database, work).await,
         };
         let mut archiver = match archiver {
             Ok(archiver) => archiver,
             Err(error) => {
-                node.backups.fail(&error);
+                backups.fail(&error);
                 sleep(ARCHIVE_RETRY).await;
                 continue;
             }
         };
-        node.backups.stored(&archiver);
+        backups.stored(&archiver);
         let Some(end) = news(&mut released, work.term, archiver.stored()).await else {
             begun = Some(archiver);
             continue;
@@ -125,9 +131,9 @@ async fn archive(node: &Node, database: &Database, work: &Work) -> Infallible {
         let next = clock::now() + Duration::from_millis(every);
         let pause = match advance(archiver, end).await {
             Ok((archiver, Ok(progress))) => {
-                node.backups.stored(&archiver);
+                backups.stored(&archiver);
                 if let Some(gap) = progress.gap {
-                    node.backups.lacks(gap);
+                    backups.lacks(gap);
                 }
                 if let Some(end) = archiver.overdue() {
                     // The next piece tries again.
@@ -138,18 +144,18 @@ async fn archive(node: &Node, database: &Database, work: &Work) -> Infallible {
                 if progress.stored < end { Duration::ZERO } else { next.since(clock::now()) }
             }
             Ok((archiver, Err(error))) => {
-                node.backups.fail(&error);
+                backups.fail(&error);
                 begun = Some(archiver);
                 ARCHIVE_RETRY
             }
             Err(error) => {
-                node.backups.fail(&error);
+                backups.fail(&error);
                 ARCHIVE_RETRY
             }
         };
         tokio::select! {
             () = sleep(pause) => {}
-            () = node.backups.hurry.notified() => {}
+            () = backups.hurry.notified() => {}
         }
     }
 }
@@ -166,26 +172,27 @@ async fn end_segment(node: &Node, database: &Database, end: Lsn) -> Option<()> {
 ///
 /// # Errors
 /// One sentence about what the archive lacks, and why.
-pub async fn flush(node: &Node) -> Result<Lsn, String> {
+pub async fn flush(backups: &Backups) -> Result<Lsn, String> {
+    let node = &backups.node;
     let (state, me) = (node.parts.consensus.state(), node.parts.me);
     Place::of(node)?;
-    left(node).map_or(Ok(()), |left| Err(left.sentence()))?;
+    left(backups).map_or(Ok(()), |left| Err(left.sentence()))?;
     let database = node.parts.database.as_ref().filter(|_| state.authority.writer == Some(me));
     let database = database.ok_or_else(|| format!("{me} is not the writer: try again"))?;
     let end = database.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
     let stored = async {
         loop {
-            if lock(&node.backups.archiving).as_ref().is_some_and(|a| a.stored >= end) {
+            if lock(&backups.archiving).as_ref().is_some_and(|a| a.stored >= end) {
                 return;
             }
-            node.backups.hurry.notify_one();
+            backups.hurry.notify_one();
             sleep(ARCHIVE_FLUSH_LOOK).await;
         }
     };
     match timeout(ARCHIVE_FLUSH_WAIT, stored).await {
         Ok(()) => Ok(end),
         Err(_) => {
-            let archiving = lock(&node.backups.archiving);
+            let archiving = lock(&backups.archiving);
             let error = archiving.as_ref().and_then(|a| a.error.clone());
             let why = error.unwrap_or_else(|| "archiving is too slow".to_owned());
             Err(format!("the archive lacks the latest commits: {why}"))
@@ -193,16 +200,8 @@ pub async fn flush(node: &Node) -> Result<Lsn, String> {
     }
 }
 
-/// Whether every data node can continue after parallel uploads. One that was never heard counts as
-/// able: it may be down for days, and an older release would only report a gap and take a backup.
-fn all_fill_holes(node: &Node) -> bool {
-    let is_older =
-        |name| node.parts.health.status_of(name).is_some_and(|s| s.format < FOLDER_FORMAT);
-    !node.parts.consensus.state().data_nodes().any(is_older)
-}
-
 /// Checks that the folder is this cluster's own, and finds out where its WAL ends.
-async fn start(node: &Node, database: &Database, work: &Work) -> Result<Archiver, Failure> {
+async fn start(backups: &Backups, database: &Database, work: &Work) -> Result<Archiver, Failure> {
     let control = quorate_postgres::read_control_data(&database.options).await;
     let control = control.map_err(|e| Failure::from(e.to_string()))?;
     let Work { lineage, place, .. } = work.clone();
@@ -213,11 +212,11 @@ async fn start(node: &Node, database: &Database, work: &Work) -> Result<Archiver
         segment_bytes: control.segment_bytes,
     };
     let wal = database.options.data_dir.join("pg_wal");
-    let (store, admission) = admit(node, &place, record.clone(), lineage.clone()).await?;
+    let (store, admission) = admit(backups, &place, record.clone(), lineage.clone()).await?;
     let archiver = apart(move || Archiver::begin(store, record, wal, lineage)).await?;
     let (to, folder) = (&place.to, &place.cluster);
     tracing::info!(to, folder, from = %archiver.stored(), "archiving WAL");
-    if let Some(archiving) = lock(&node.backups.archiving).as_mut() {
+    if let Some(archiving) = lock(&backups.archiving).as_mut() {
         archiving.opened = Some((place, admission));
     }
     Ok(archiver)
@@ -225,14 +224,14 @@ async fn start(node: &Node, database: &Database, work: &Work) -> Result<Archiver
 
 /// Completes the started segment with the former keys. PostgreSQL reads a segment from its begin, so
 /// a restore would otherwise need both keys, for moments before the change and after it.
-async fn seal(node: &Node, database: &Database, former: &Work) -> Option<()> {
-    let archiver = start(node, database, former).await.ok()?;
+async fn seal(backups: &Backups, database: &Database, former: &Work) -> Option<()> {
+    let archiver = start(backups, database, former).await.ok()?;
     // A restore to a time just before the change needs a later commit to know that it is complete.
     database.admin.write_canary().await.ok()?;
     database.admin.end_segment().await.ok()?;
     let end = archiver.boundary(database.admin.current_flush_lsn().await.ok()?);
     let is_released = |q: &Quorum| q.term == former.term && q.flush >= Some(end);
-    node.parts.aggregator.watch().wait_for(is_released).await.ok()?;
+    backups.node.parts.aggregator.watch().wait_for(is_released).await.ok()?;
     advance(archiver, end).await.ok().map(drop)
 }
 
@@ -255,7 +254,7 @@ async fn advance(
     .await
 }
 
-impl super::Backups {
+impl Backups {
     fn begin(&self, work: &Work) {
         let mut archiving = lock(&self.archiving);
         let is_same =

@@ -12,7 +12,7 @@ use quorate_link::clock;
 use tokio::time::sleep;
 
 use super::folder::left;
-use super::{Place, apart, lock, replaced};
+use super::{Backups, Place, apart, lock, replaced};
 use crate::node::{Node, wall_millis};
 use crate::shared::limits::{ARCHIVE_RETRY, COVERAGE_EVERY, COVERAGE_LOOK, COVERAGE_WAIT, CYCLE};
 
@@ -29,15 +29,16 @@ struct Basis {
 }
 
 /// Runs until the process ends.
-pub(super) async fn run(node: Arc<Node>) {
+pub(super) async fn run(backups: Arc<Backups>) {
+    let node = &backups.node;
     let mut last: Option<(Basis, Moment)> = None;
     let mut full = FullFolders::default();
     loop {
         quorate_tasks::tick(COVERAGE_LOOK).await;
-        let basis = basis(&node);
+        let basis = basis(&backups);
         let is_same = |old: &Basis| basis.as_ref().is_some_and(|new| new.place == old.place);
         if !last.as_ref().is_some_and(|(old, _)| is_same(old)) {
-            (last, *lock(&node.backups.coverage)) = (None, None);
+            (last, *lock(&backups.coverage)) = (None, None);
         }
         let Some(basis) = basis else {
             node.state_is(|state| state.document().archive.to.is_some()).await;
@@ -58,10 +59,10 @@ pub(super) async fn run(node: Arc<Node>) {
         };
         let read = tokio::select! {
             read = apart(summarize) => read,
-            () = replaced(&node, Some(&basis.place.to)) => continue,
+            () = replaced(node, Some(&basis.place.to)) => continue,
         };
         // After a failure, the coverage is unknown. The archiver reports the cause.
-        *lock(&node.backups.coverage) = read.as_ref().ok().map(|(coverage, _)| *coverage);
+        *lock(&backups.coverage) = read.as_ref().ok().map(|(coverage, _)| *coverage);
         last = read.is_ok().then(|| (basis, clock::now()));
         full = read.map(|(_, known)| known).unwrap_or_default();
         if last.is_none() {
@@ -86,10 +87,11 @@ pub(super) async fn has_backup(node: &Node) {
 }
 
 /// `None` unless this node is the writer, and has reached the archive.
-fn basis(node: &Node) -> Option<Basis> {
+fn basis(backups: &Backups) -> Option<Basis> {
+    let node = &backups.node;
     let state = node.parts.consensus.state();
-    let term = node.serves(&state).filter(|_| left(node).is_none())?;
-    let (stored, gap) = lock(&node.backups.archiving).as_ref().map(|a| (a.stored, a.gap))?;
+    let term = node.serves(&state).filter(|_| left(backups).is_none())?;
+    let (stored, gap) = lock(&backups.archiving).as_ref().map(|a| (a.stored, a.gap))?;
     let has_term = Some(stored) > state.authority.reign()?.fork;
     let event = state.events.iter().rfind(|e| matches!(e.kind.as_str(), "backup" | "expired"));
     let (place, event) = (Place::of(node).ok()?, event.map(|e| e.seq));

@@ -12,7 +12,7 @@ use quorate_core::backup::BadPage;
 use quorate_core::limits::DATA_PAGE_BYTES;
 use serde::{Deserialize, Serialize};
 
-use super::{fingerprint, lock};
+use super::{Backups, fingerprint, lock};
 use crate::node::Node;
 use crate::shared::durable_file;
 use crate::shared::limits::DAMAGE_FILE_MAX;
@@ -26,12 +26,12 @@ struct Known {
 
 /// Replaces the list by the pages that a backup has just found, or (`None`) drops the pages that
 /// have changed. The node then reports the rest.
-pub(super) async fn update(node: &Node, found: Option<Vec<BadPage>>) {
-    let Some(database) = &node.parts.database else { return };
-    let (data, list) = (database.options.data_dir.clone(), list_file(node));
-    let updating = node.backups.damage_list.lock().await;
+pub(super) async fn update(backups: &Backups, found: Option<Vec<BadPage>>) {
+    let Some(database) = &backups.node.parts.database else { return };
+    let (data, list) = (database.options.data_dir.clone(), list_file(&backups.node));
+    let updating = backups.damage_list.lock().await;
     match tokio::task::spawn_blocking(move || update_file(&list, &data, found)).await {
-        Ok(Ok(pages)) => *lock(&node.backups.damaged) = pages,
+        Ok(Ok(pages)) => *lock(&backups.damaged) = pages,
         Ok(Err(error)) => tracing::warn!(%error, "cannot store the list of damaged pages"),
         Err(_) => {}
     }

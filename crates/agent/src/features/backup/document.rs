@@ -6,12 +6,12 @@ use std::time::Duration;
 use quorate_core::limits::DOCUMENTS_MAX;
 use tokio::time::sleep;
 
-use super::{Place, apart, lock, replaced, writable};
-use crate::node::Node;
+use super::{Backups, Place, apart, lock, replaced, writable};
 use crate::shared::limits::{ARCHIVE_LOOK, ARCHIVE_RETRY};
 
 /// Runs until the process ends. The writer's node alone stores, once it archives WAL there.
-pub(super) async fn run(node: Arc<Node>) {
+pub(super) async fn run(backups: Arc<Backups>) {
+    let node = &backups.node;
     let mut stored: Option<(Place, u64)> = None;
     let mut logged = String::new();
     loop {
@@ -21,7 +21,7 @@ pub(super) async fn run(node: Arc<Node>) {
         let (Some(_), Some(version)) = (node.serves(&state), state.documents.back()) else {
             continue;
         };
-        let Ok(place) = writable(&node, Duration::ZERO).await else { continue };
+        let Ok(place) = writable(&backups, Duration::ZERO).await else { continue };
         let wanted = Some((place.clone(), version.version));
         if stored == wanted {
             continue;
@@ -31,14 +31,14 @@ pub(super) async fn run(node: Arc<Node>) {
             move || quorate_backup::store_document(&*place.open()?, &version, DOCUMENTS_MAX);
         let result = tokio::select! {
             result = apart(store) => result,
-            () = replaced(&node, Some(&to)) => continue,
+            () = replaced(node, Some(&to)) => continue,
         };
         let Err(failure) = result else {
             (stored, logged) = (wanted, String::new());
             continue;
         };
         // The archiver reports an archive that is away.
-        let archives = lock(&node.backups.archiving).as_ref().is_some_and(|a| a.error.is_none());
+        let archives = lock(&backups.archiving).as_ref().is_some_and(|a| a.error.is_none());
         if archives && std::mem::replace(&mut logged, failure.cause.clone()) != failure.cause {
             tracing::warn!(
                 error = failure.text,

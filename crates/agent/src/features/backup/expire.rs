@@ -11,8 +11,7 @@ use quorate_core::state::{Change, WallMillis};
 use quorate_link::clock;
 use tokio::time::{sleep, timeout};
 
-use super::{apart, copier, replaced, writable};
-use crate::features::slots::record;
+use super::{Backups, apart, copier, replaced, writable};
 use crate::node::{Node, wall_millis};
 use crate::shared::limits::{
     ARCHIVE_ANSWER_WAIT, ARCHIVE_FLUSH_WAIT, BACKUP_LOOK, COPIER_SILENT, EXPIRE_EVERY,
@@ -20,7 +19,8 @@ use crate::shared::limits::{
 
 /// Runs until the process ends. The writer's node alone removes: once a day, after each backup, and when the
 /// cluster document has other settings for backups.
-pub(super) async fn run(node: Arc<Node>) {
+pub(super) async fn run(backups: Arc<Backups>) {
+    let node = &backups.node;
     let mut last = clock::now();
     let (mut seen, mut used) = (None, None);
     let mut logged = String::new();
@@ -32,14 +32,14 @@ pub(super) async fn run(node: Arc<Node>) {
         let is_new = newest > seen || used.as_ref() != Some(&document.backup);
         let is_due = is_new || clock::now().since(last) >= EXPIRE_EVERY;
         // A new archive has no record until the archiver has begun.
-        let writes = node.serves(&state).is_some() && node.backups.coverage().is_some();
-        if !is_due || !writes || in_use(&node).is_some() {
+        let writes = node.serves(&state).is_some() && backups.coverage().is_some();
+        if !is_due || !writes || in_use(node).is_some() {
             continue;
         }
         (last, seen, used) = (clock::now(), newest, Some(document.backup.clone()));
         let expired = tokio::select! {
-            expired = expire(&node, false) => expired,
-            () = replaced(&node, document.archive.to.as_deref()) => continue,
+            expired = expire(&backups, false) => expired,
+            () = replaced(node, document.archive.to.as_deref()) => continue,
         };
         match expired.map_or_else(Some, |expired| expired.held.map(|held| held.sentence)) {
             None => logged.clear(),
@@ -76,19 +76,20 @@ fn earliest(node: &Node) -> WallMillis {
 ///
 /// # Errors
 /// Why the archive cannot be used, and what to do.
-pub async fn expire_for_operator(node: &Node, dry_run: bool) -> Result<Expired, String> {
-    if let Some(why) = in_use(node).filter(|_| !dry_run) {
+pub async fn expire_for_operator(backups: &Backups, dry_run: bool) -> Result<Expired, String> {
+    if let Some(why) = in_use(&backups.node).filter(|_| !dry_run) {
         return Err(format!("{why}: try again afterwards"));
     }
-    let expired = timeout(ARCHIVE_ANSWER_WAIT, expire(node, dry_run)).await;
+    let expired = timeout(ARCHIVE_ANSWER_WAIT, expire(backups, dry_run)).await;
     expired.unwrap_or_else(|_| {
         Err("the archive is slow: any removal continues in the background; try again later"
             .to_owned())
     })
 }
 
-async fn expire(node: &Node, dry_run: bool) -> Result<Expired, String> {
-    let place = writable(node, ARCHIVE_FLUSH_WAIT).await?;
+async fn expire(backups: &Backups, dry_run: bool) -> Result<Expired, String> {
+    let node = &backups.node;
+    let place = writable(backups, ARCHIVE_FLUSH_WAIT).await?;
     let state = node.parts.consensus.state();
     let (spec, now) = (state.document().backup.clone(), earliest(node));
     let expired = apart(move || {
@@ -124,7 +125,7 @@ async fn expire(node: &Node, dry_run: bool) -> Result<Expired, String> {
         }
         let text = format!("removed {objects} files from the archive: no restore needs them");
         let because = Because::new("retention", text);
-        record(node, Change::Note { kind: "expired".to_owned(), because }).await;
+        node.record(Change::Note { kind: "expired".to_owned(), because }).await;
     }
     Ok(expired)
 }

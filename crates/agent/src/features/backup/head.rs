@@ -16,8 +16,8 @@ use quorate_link::clock;
 use tokio::time::timeout;
 
 use super::folder::{Admission, leave, left};
-use super::{Failure, Place, apart, flush, lock, replaced};
-use crate::node::{Node, wall_millis};
+use super::{Backups, Failure, Place, apart, flush, lock, replaced};
+use crate::node::wall_millis;
 use crate::shared::limits::{ARCHIVE_LOOK, ARCHIVE_STOP_WAIT, FOLDER_LOOK};
 
 /// The watch over one folder in one term.
@@ -35,12 +35,12 @@ struct Watch {
 }
 
 /// Runs until the process ends.
-pub(super) async fn run(node: Arc<Node>) {
+pub(super) async fn run(backups: Arc<Backups>) {
     let mut last: Option<Watch> = None;
     loop {
-        node.state_is(|state| state.document().archive.to.is_some()).await;
+        backups.node.state_is(|state| state.document().archive.to.is_some()).await;
         quorate_tasks::tick(ARCHIVE_LOOK).await;
-        let Some((place, _, Head { term, .. })) = current(&node) else { continue };
+        let Some((place, _, Head { term, .. })) = current(&backups) else { continue };
         let now = clock::now();
         last.take_if(|watch| !watch.place.is_same_folder(&place) || watch.term != term);
         let watch = last.get_or_insert_with(|| {
@@ -60,8 +60,8 @@ pub(super) async fn run(node: Arc<Node>) {
         }
         watch.look_due = now + FOLDER_LOOK;
         let looked = tokio::select! {
-            looked = watch.look(&node) => looked,
-            () = replaced(&node, Some(&place.to)) => continue,
+            looked = watch.look(&backups) => looked,
+            () = replaced(&backups.node, Some(&place.to)) => continue,
         };
         // The archiver reports an archive that cannot be used.
         if let Err(Failure { text: error, .. }) = looked {
@@ -72,22 +72,22 @@ pub(super) async fn run(node: Arc<Node>) {
 }
 
 impl Watch {
-    async fn look(&mut self, node: &Node) -> Result<(), Failure> {
+    async fn look(&mut self, backups: &Backups) -> Result<(), Failure> {
         let place = self.place.clone();
         let store = match self.store.clone() {
             Some(store) => store,
             None => Arc::clone(self.store.insert(apart(move || place.open()).await?)),
         };
         if clock::now() >= self.head_due {
-            self.renew(node, &store).await?;
+            self.renew(backups, &store).await?;
         }
         let newest = apart(move || quorate_backup::newest_timeline(&*store)).await?;
         // A writer that has lost its term meanwhile sees its successor's timeline.
-        let Some((_, _, Head { timeline: own, .. })) = self.current(node) else { return Ok(()) };
+        let Some((_, _, Head { timeline: own, .. })) = self.current(backups) else { return Ok(()) };
         let later = newest.filter(|newest| *newest > own).map(|theirs| {
             format!("it has stored timeline {theirs}, and this cluster writes timeline {own}")
         });
-        let mut archiving = lock(&node.backups.archiving);
+        let mut archiving = lock(&backups.archiving);
         let Some(archiving) = archiving.as_mut() else { return Ok(()) };
         let collision = archiving.collides.then(|| format!("both write timeline {own}"));
         let shared = later.or(collision).or(self.rival.clone()).map(|why| {
@@ -105,19 +105,19 @@ impl Watch {
     }
 
     /// Replaces the head, unless the present one shows that this cluster is the copy.
-    async fn renew(&mut self, node: &Node, store: &Arc<dyn Store>) -> Result<(), Failure> {
+    async fn renew(&mut self, backups: &Backups, store: &Arc<dyn Store>) -> Result<(), Failure> {
         let there = Arc::clone(store);
         let read = move || match quorate_backup::head(&*there) {
             Err(quorate_backup::Error::Damaged { .. }) => Ok(None),
             read => read,
         };
         let theirs = apart(read).await?;
-        let Some((_, admission, _)) = self.current(node) else { return Ok(()) };
-        if let Some(why) = admission.recheck(node, store, theirs.as_ref()).await? {
-            leave(node, &self.place, why).await;
+        let Some((_, admission, _)) = self.current(backups) else { return Ok(()) };
+        if let Some(why) = admission.recheck(backups, store, theirs.as_ref()).await? {
+            leave(backups, &self.place, why).await;
             return Ok(());
         }
-        let Some((_, _, ours)) = self.current(node) else { return Ok(()) };
+        let Some((_, _, ours)) = self.current(backups) else { return Ok(()) };
         let is_rival = |head: &Head| self.written.is_some_and(|written| head.at > written);
         let rival = theirs.filter(is_rival).map(|Head { writer, timeline, .. }| {
             format!("its {writer} archives timeline {timeline}")
@@ -133,20 +133,20 @@ impl Watch {
         Ok(())
     }
 
-    fn current(&self, node: &Node) -> Option<(Place, Admission, Head)> {
-        current(node)
+    fn current(&self, backups: &Backups) -> Option<(Place, Admission, Head)> {
+        current(backups)
             .filter(|(at, _, head)| at.is_same_folder(&self.place) && head.term == self.term)
     }
 }
 
 /// Archives the latest commits and updates `head.json`, on a writer that is about to stop. A slow
 /// archive delays the stop by [`ARCHIVE_STOP_WAIT`] at most.
-pub async fn before_stop(node: &Node) {
-    if current(node).is_none() {
+pub async fn before_stop(backups: &Backups) {
+    if current(backups).is_none() {
         return;
     }
     let last = async {
-        if let (Ok(_), Some((place, _, head))) = (flush(node).await, current(node)) {
+        if let (Ok(_), Some((place, _, head))) = (flush(backups).await, current(backups)) {
             let head = Head { stopped: true, ..head };
             drop(apart(move || quorate_backup::write_head(&*place.open()?, head)).await);
         }
@@ -160,13 +160,14 @@ pub async fn before_stop(node: &Node) {
 /// `complete_until` is 0 while the archive lacks WAL from before this term.
 ///
 /// Only a writer with a lease has a head: without one, a successor may acknowledge commits.
-fn current(node: &Node) -> Option<(Place, Admission, Head)> {
-    let term = node.serves(&node.parts.consensus.state()).filter(|_| left(node).is_none())?;
+fn current(backups: &Backups) -> Option<(Place, Admission, Head)> {
+    let node = &backups.node;
+    let term = node.serves(&node.parts.consensus.state()).filter(|_| left(backups).is_none())?;
     let (now, at) = (clock::now(), wall_millis());
     node.parts.health.lease_until().filter(|until| *until > now)?;
     let released = node.parts.aggregator.snapshot().quorum;
     let released = released.flush.filter(|_| released.term == term)?;
-    let mut archiving = lock(&node.backups.archiving);
+    let mut archiving = lock(&backups.archiving);
     let archiving = archiving.as_mut().filter(|a| a.term == term && a.stored.0 > 0)?;
     let (place, admission) = archiving.opened.clone()?;
     archiving.ends.note(released, now);
@@ -179,7 +180,7 @@ fn current(node: &Node) -> Option<(Place, Admission, Head)> {
         end: archiving.stored,
         at,
         complete_until: at.saturating_sub(behind),
-        host: host(node),
+        host: host(backups),
         stopped: false,
     };
     Some((place, admission, head))
@@ -187,11 +188,11 @@ fn current(node: &Node) -> Option<(Place, Admission, Head)> {
 
 /// This node's [`Head::host`]. A copied virtual machine has another boot, and a copied directory
 /// another inode.
-pub(super) fn host(node: &Node) -> Option<String> {
+pub(super) fn host(backups: &Backups) -> Option<String> {
     let read = || {
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        let dir = node.parts.archive_env.parent()?.metadata().ok()?;
+        let dir = backups.node.parts.archive_env.parent()?.metadata().ok()?;
         Some(format!("{}-{:x}-{:x}", boot.get(..8)?, dir.dev(), dir.ino()))
     };
-    node.backups.host.get_or_init(read).clone()
+    backups.host.get_or_init(read).clone()
 }

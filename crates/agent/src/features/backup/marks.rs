@@ -7,9 +7,8 @@ use quorate_core::{Because, Lsn, TimelineId};
 use tokio::time::timeout;
 
 use super::restore::explain;
-use super::{Place, asked, flush};
+use super::{Backups, Place, asked, flush};
 use crate::database::Database;
-use crate::features::slots::record;
 use crate::node::{Node, wall_millis};
 use crate::shared::limits::CANARY_WAIT;
 
@@ -32,15 +31,15 @@ pub async fn canary(node: &Node) -> Result<Canary, String> {
 ///
 /// # Errors
 /// The failure and a remedy.
-pub async fn restore_point(node: &Node, name: &str) -> Result<Lsn, String> {
-    let point = NewPoint::check(node, name)?;
+pub async fn restore_point(backups: &Backups, name: &str) -> Result<Lsn, String> {
+    let point = NewPoint::check(backups, name)?;
     let at = point.write().await?;
     point.archive(at).await.map(|()| at)
 }
 
 /// The steps of [`restore_point`].
 pub struct NewPoint<'a> {
-    node: &'a Node,
+    backups: &'a Backups,
     name: &'a str,
     place: Place,
     timeline: Option<TimelineId>,
@@ -48,26 +47,34 @@ pub struct NewPoint<'a> {
 }
 
 impl<'a> NewPoint<'a> {
-    pub fn check(node: &'a Node, name: &'a str) -> Result<Self, String> {
+    pub fn check(backups: &'a Backups, name: &'a str) -> Result<Self, String> {
         format!("name:{name}").parse::<quorate_postgres::Target>()?;
-        Ok(Self { node, name, place: Place::of(node)?, timeline: reign(node), made: wall_millis() })
+        let node = &backups.node;
+        Ok(Self {
+            backups,
+            name,
+            place: Place::of(node)?,
+            timeline: reign(node),
+            made: wall_millis(),
+        })
     }
 
     pub async fn write(&self) -> Result<Lsn, String> {
-        writer(self.node)?.admin.restore_point(self.name).await.map_err(explain)
+        writer(&self.backups.node)?.admin.restore_point(self.name).await.map_err(explain)
     }
 
     pub async fn archive(self, at: Lsn) -> Result<(), String> {
-        let Self { node, name, place, timeline, made } = self;
+        let Self { backups, name, place, timeline, made } = self;
+        let node = &backups.node;
         // PostgreSQL flushes a restore point only with the next commit.
         canary(node).await?;
-        flush(node).await?;
+        flush(backups).await?;
         let timeline = timeline.filter(|_| reign(node) == timeline);
         let timeline = timeline.ok_or("the writer changed meanwhile: try again")?;
         let point = RestorePoint { name: name.to_owned(), timeline, position: at, at: made };
-        asked(node, move || quorate_backup::record_point(&*place.open()?, &point)).await?;
+        asked(backups, move || quorate_backup::record_point(&*place.open()?, &point)).await?;
         let because = Because::new("backup", format!("the restore point {name:?} is at {at}"));
-        record(node, Change::Note { kind: "restore-point".to_owned(), because }).await;
+        node.record(Change::Note { kind: "restore-point".to_owned(), because }).await;
         Ok(())
     }
 }

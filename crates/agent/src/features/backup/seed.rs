@@ -8,6 +8,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_backup::{
@@ -23,8 +24,9 @@ use quorate_postgres::{ServerOptions, Settings, StagedWal, checkpoint_end, clone
 use tokio::time::{sleep, timeout};
 
 use super::restore::explain;
-use super::{Place, apart, asked, check_own};
+use super::{Backups, Place, apart, asked, check_own};
 use crate::database::Database;
+use crate::hooks::ProgressLines;
 use crate::node::{Node, wall_millis};
 
 /// How long the archive may fail or stand still. Less than for a restore, which has no other source.
@@ -36,17 +38,46 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(500);
 /// A round that finds less new WAL is the last one. The writer always keeps four times as much.
 const CAUGHT_UP_BYTES: u64 = LOG_KEPT_AHEAD / 2;
 
-/// Receives a line of progress.
-pub(crate) type Report = Arc<dyn Fn(String) + Send + Sync>;
+/// Returns whether the node has its data now. Never twice in a row, because the reason for another
+/// copy may be that the writer rejected the archive's.
+pub(crate) async fn from_archive(
+    backups: &Backups,
+    database: &Database,
+    report: ProgressLines,
+) -> bool {
+    let state = backups.node.parts.consensus.state();
+    if state.document().archive.to.is_none() || !state.lead.leads() {
+        return false;
+    }
+    let copy = async {
+        if backups.has_seeded.load(Ordering::Relaxed) {
+            return Err("this node's last attempt used the archive".to_owned());
+        }
+        let seed = Seed::plan(backups, database, report).await?;
+        tracing::info!(backup = %seed.backup.id, "taking the data directory from the archive");
+        let installed = seed.install(&backups.node.standby_settings(database)).await;
+        backups.has_seeded.store(true, Ordering::Relaxed);
+        installed
+    };
+    let copied = copy.await;
+    copied
+        .inspect_err(|why| tracing::info!(why, "copying from the writer, not the archive"))
+        .is_ok()
+}
+
+/// Lets the next copy use the archive again, after one from elsewhere.
+pub(crate) fn allow_again(backups: &Backups) {
+    backups.has_seeded.store(false, Ordering::Relaxed);
+}
 
 /// A copy from the archive that is planned. Nothing has changed yet.
-pub(crate) struct Seed<'a> {
+struct Seed<'a> {
     node: &'a Node,
     database: &'a Database,
     store: Arc<dyn Store>,
     listing: Arc<Listing>,
-    pub(crate) backup: BackupRecord,
-    report: Report,
+    backup: BackupRecord,
+    report: ProgressLines,
 }
 
 impl<'a> Seed<'a> {
@@ -54,13 +85,14 @@ impl<'a> Seed<'a> {
     ///
     /// # Errors
     /// Why the node must copy the writer.
-    pub(crate) async fn plan(
-        node: &'a Node,
+    async fn plan(
+        backups: &'a Backups,
         database: &'a Database,
-        report: Report,
+        report: ProgressLines,
     ) -> Result<Self, String> {
+        let node = &backups.node;
         let (me, state, options) = (node.parts.me, node.parts.consensus.state(), &database.options);
-        check_own(node)?;
+        check_own(backups)?;
         check_commits(node)?;
         let archived = node.with_view(|view| observed::writer_word(view)?.archived.clone());
         archived.ok_or("the writer is not archiving")?.error.map_or(Ok(()), Err)?;
@@ -69,7 +101,7 @@ impl<'a> Seed<'a> {
         }
         report("reading the archive".to_owned());
         let (place, cluster) = (Place::of(node)?, Arc::clone(&state));
-        let (store, listing) = asked(node, move || {
+        let (store, listing) = asked(backups, move || {
             let store = place.open()?;
             quorate_backup::own_listing(&*store, &cluster.authority).map(|it| (store, it))
         })
@@ -98,7 +130,7 @@ impl<'a> Seed<'a> {
     ///
     /// # Errors
     /// Why the node must copy the writer.
-    pub(crate) async fn install(&self, settings: &Settings) -> Result<(), String> {
+    async fn install(&self, settings: &Settings) -> Result<(), String> {
         let options = &self.database.options;
         self.database.directory.before_copy().await.map_err(explain)?;
         (self.report)("waiting for the writer's checkpoint".to_owned());

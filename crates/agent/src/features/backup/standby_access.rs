@@ -8,7 +8,7 @@ use quorate_core::{Moment, observed};
 use quorate_link::clock;
 use tokio::time::timeout;
 
-use super::{Place, apart, replaced, writable};
+use super::{Backups, Place, apart, replaced, writable};
 use crate::node::Node;
 
 /// How often the node looks whether a proof is due, and repeats one that failed.
@@ -25,22 +25,22 @@ const SILENCE_MAX: Duration = Duration::from_secs(120);
 const ERROR_CHARS_MAX: usize = 300;
 
 /// Runs until the process ends.
-pub(super) async fn run(node: Arc<Node>) {
+pub(super) async fn run(backups: Arc<Backups>) {
     let mut proved: Option<(Place, Moment)> = None;
     let mut failing_since = None;
     loop {
         quorate_tasks::tick(LOOK).await;
         // Without a writer, the last result holds for the election.
-        let Some(is_comparable) = another_node_archives(&node) else { continue };
-        let place = writable(&node, Duration::ZERO).await.ok().filter(|_| is_comparable);
+        let Some(is_comparable) = another_node_archives(&backups.node) else { continue };
+        let place = writable(&backups, Duration::ZERO).await.ok().filter(|_| is_comparable);
         let holds = |place: &Place| {
             proved.as_ref().is_some_and(|(of, until)| of == place && clock::now() < *until)
         };
         let mut error = None;
         if let Some(place) = place.filter(|place| !holds(place)) {
             error = tokio::select! {
-                result = prove(&node, place.clone()) => result.err(),
-                () = replaced(&node, Some(&place.to)) => continue,
+                result = prove(&backups, place.clone()) => result.err(),
+                () = replaced(&backups.node, Some(&place.to)) => continue,
             };
             let is_bucket = matches!(location(&place.to), Ok(Location::Bucket(_)));
             let every = if is_bucket { BUCKET_EVERY } else { DIRECTORY_EVERY };
@@ -48,7 +48,7 @@ pub(super) async fn run(node: Arc<Node>) {
         }
         failing_since = error.as_ref().map(|_| failing_since.unwrap_or_else(clock::now));
         let lasts = failing_since.is_some_and(|since| clock::now().since(since) >= FAILURE_MIN);
-        node.fitness.set_archive_error(error.filter(|_| lasts));
+        backups.fitness.set_archive_error(error.filter(|_| lasts));
     }
 }
 
@@ -63,8 +63,8 @@ fn another_node_archives(node: &Node) -> Option<bool> {
 
 /// Finds the writer's files, and writes a test file. A call that hangs is awaited, because each
 /// further one would take another thread.
-async fn prove(node: &Node, place: Place) -> Result<(), String> {
-    let me = node.parts.me.to_string();
+async fn prove(backups: &Backups, place: Place) -> Result<(), String> {
+    let me = backups.node.parts.me.to_string();
     let write = apart(move || Ok(quorate_backup::renew_probe(&*place.open()?, &me)?));
     let mut write = std::pin::pin!(write);
     loop {
@@ -73,8 +73,8 @@ async fn prove(node: &Node, place: Place) -> Result<(), String> {
                 it.text.trim_end_matches('.').chars().take(ERROR_CHARS_MAX).collect()
             });
         }
-        if let Some(archives) = another_node_archives(node) {
-            node.fitness.set_archive_error(archives.then(|| "it does not answer".to_owned()));
+        if let Some(archives) = another_node_archives(&backups.node) {
+            backups.fitness.set_archive_error(archives.then(|| "it does not answer".to_owned()));
         }
     }
 }

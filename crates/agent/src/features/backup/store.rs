@@ -7,8 +7,8 @@ use quorate_core::NodeId;
 use quorate_core::backup::{Listing, Location, location};
 use quorate_core::state::State;
 
-use super::apart;
 use super::folder::check_own;
+use super::{Backups, apart};
 use crate::node::Node;
 
 /// Where the cluster's archive is.
@@ -92,9 +92,12 @@ pub(super) async fn store(node: &Node) -> Result<Arc<dyn Store>, String> {
 }
 
 /// Lists the archive along the cluster's own history, whatever else lies in the folder.
-pub(super) async fn own_listing(node: &Node, store: &Arc<dyn Store>) -> Result<Listing, String> {
-    check_own(node)?;
-    let (store, state) = (Arc::clone(store), node.parts.consensus.state());
+pub(super) async fn own_listing(
+    backups: &Backups,
+    store: &Arc<dyn Store>,
+) -> Result<Listing, String> {
+    check_own(backups)?;
+    let (store, state) = (Arc::clone(store), backups.node.parts.consensus.state());
     Ok(apart(move || quorate_backup::own_listing(&*store, &state.authority)).await?)
 }
 

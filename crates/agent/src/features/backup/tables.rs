@@ -16,7 +16,7 @@ use quorate_core::drill::Check;
 use quorate_core::tables::Table;
 use tokio::time::{sleep, timeout};
 
-use super::{apart, own_listing, store};
+use super::{Backups, apart, own_listing, store};
 use crate::node::Node;
 
 /// Longest wait for a majority of the voters.
@@ -42,10 +42,11 @@ pub trait QuorumTables: Send + Sync + std::fmt::Debug {
 
 /// Stores all tables. Returns the files with their sizes, and any omissions.
 pub(super) async fn save(
-    node: &Node,
+    backups: &Backups,
     store: &Arc<dyn Store>,
     backup: BackupId,
 ) -> Result<(BTreeMap<String, u64>, Option<String>), String> {
+    let node = &backups.node;
     let (state, mut files) = (node.parts.consensus.state(), BTreeMap::new());
     if state.tables.is_unused() {
         return Ok((files, None));
@@ -55,7 +56,7 @@ pub(super) async fn save(
         (state.tables.serving, state.tables.default_kind.unwrap_or_default());
     let mut contents = Contents { serving, default_kind, ..Contents::default() };
     for (name, table) in &state.tables.tables {
-        let saved = save_table(node, store, backup, name, table).await;
+        let saved = save_table(backups, store, backup, name, table).await;
         files.extend(saved.as_ref().ok().map(|(_, stored)| (file(table.id), *stored)));
         // Copies discard a deleted table bit by bit, so its file may lack items.
         let now = current(node).await;
@@ -90,7 +91,7 @@ async fn current(node: &Node) -> Result<Arc<State>, String> {
 
 /// Returns the table's items, and its bytes in the archive.
 async fn save_table(
-    node: &Node,
+    backups: &Backups,
     store: &Arc<dyn Store>,
     backup: BackupId,
     name: &str,
@@ -99,10 +100,10 @@ async fn save_table(
     if table.restore.is_some() {
         return Err("it was still being restored".to_owned());
     }
-    let closed = || format!("{} had not opened its store of quorum tables", node.parts.me);
-    let source = node.backups.tables.get().ok_or_else(closed)?;
+    let closed = || format!("{} had not opened its store of quorum tables", backups.node.parts.me);
+    let source = backups.tables.get().ok_or_else(closed)?;
     let (store, id, bytes) = (Arc::clone(store), table.id, source.bytes(name));
-    node.backups.change(|progress| progress.total = progress.done + bytes);
+    backups.change(|progress| progress.total = progress.done + bytes);
     let mut writer = apart(move || Writer::new(&*store, backup, id, bytes)).await?;
     let (mut next, mut items) = (Some(Vec::new()), 0);
     while let Some(from) = next {
@@ -113,27 +114,30 @@ async fn save_table(
         }
         items += rows.len() as u64;
         (written, writer) = apart(move || Ok((writer.write(&rows)?, writer))).await?;
-        node.backups.change(|progress| progress.done += written);
+        backups.change(|progress| progress.done += written);
     }
     Ok((items, apart(move || writer.finish()).await?))
 }
 
 /// Reads all items of the newest backup as a restore does. `None` if there is nothing to check.
-pub async fn check_tables(node: &Node, note: Arc<dyn Fn(String) + Send + Sync>) -> Option<Check> {
-    if node.parts.consensus.state().tables.is_unused() {
+pub async fn check_tables(
+    backups: &Backups,
+    note: Arc<dyn Fn(String) + Send + Sync>,
+) -> Option<Check> {
+    if backups.node.parts.consensus.state().tables.is_unused() {
         return None;
     }
-    let seen = read_back(node, note).await.transpose()?;
+    let seen = read_back(backups, note).await.transpose()?;
     let claim = "every item of the backup's quorum tables can be read".to_owned();
     Some(Check { claim, held: seen.is_ok(), seen: seen.unwrap_or_else(|why| why) })
 }
 
 async fn read_back(
-    node: &Node,
+    backups: &Backups,
     note: Arc<dyn Fn(String) + Send + Sync>,
 ) -> Result<Option<String>, String> {
-    let store = store(node).await?;
-    let newest = restorable_backups(&own_listing(node, &store).await?).into_iter().next_back();
+    let store = store(&backups.node).await?;
+    let newest = restorable_backups(&own_listing(backups, &store).await?).into_iter().next_back();
     let backup = newest.ok_or("the archive has no backup")?;
     let read = move || {
         let Some(contents) = Contents::read(&*store, backup)? else {

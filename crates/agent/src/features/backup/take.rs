@@ -23,11 +23,10 @@ use quorate_replication::{RelayOptions, RelaySocket};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    Failure, Progress, Step, apart, check_own, chosen, copier, damage, lock, own_listing, replaced,
-    store, writable,
+    Backups, Failure, Progress, Step, apart, check_own, chosen, copier, damage, lock, own_listing,
+    replaced, store, writable,
 };
 use crate::database::Database;
-use crate::features::slots::record;
 use crate::node::{Node, wall_millis};
 use crate::shared::limits::{
     BACKUP_CHECKPOINT_WAIT, BACKUP_FOLDER_WAIT, BACKUP_LOOK, BACKUP_RETRY, BACKUP_WAL_LOOK,
@@ -49,13 +48,14 @@ struct Taken {
 ///
 /// # Errors
 /// One sentence about why the backup cannot begin now.
-pub fn begin(node: &Arc<Node>, wanted: Kind) -> Result<Progress, String> {
+pub fn begin(backups: &Arc<Backups>, wanted: Kind) -> Result<Progress, String> {
+    let node = &backups.node;
     let me = node.parts.me;
     let database = node.parts.database.clone();
     let database =
         database.ok_or_else(|| format!("{me} is a witness: it has no data directory"))?;
     super::Place::of(node)?;
-    check_own(node)?;
+    check_own(backups)?;
     if let Some((other, copying)) = copier(node) {
         return Err(format!("{other} is taking backup {}: wait until it ends", copying.backup));
     }
@@ -71,7 +71,7 @@ pub fn begin(node: &Arc<Node>, wanted: Kind) -> Result<Progress, String> {
         waiting: None,
     };
     {
-        let mut taken = lock(&node.backups.taken);
+        let mut taken = lock(&backups.taken);
         // The reports that nodes exchange are a moment old.
         if let Some(taken) = taken.as_ref().filter(|taken| !taken.step.is_last()) {
             return Err(format!("{me} is taking backup {}: wait until it ends", taken.backup));
@@ -79,17 +79,18 @@ pub fn begin(node: &Arc<Node>, wanted: Kind) -> Result<Progress, String> {
         *taken = Some(begun.clone());
     }
     node.wake.notify_one();
-    quorate_tasks::spawn("backup", run_one(Arc::clone(node), database, backup, wanted));
+    quorate_tasks::spawn("backup", run_one(Arc::clone(backups), database, backup, wanted));
     Ok(begun)
 }
 
 /// Takes the backup and reports the result.
-async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId, wanted: Kind) {
+async fn run_one(backups: Arc<Backups>, database: Arc<Database>, backup: BackupId, wanted: Kind) {
+    let node = &backups.node;
     let began = clock::now();
     let to = node.parts.consensus.state().document().archive.to.clone();
     let taken = tokio::select! {
-        taken = take(&node, &database, backup, wanted) => taken,
-        () = replaced(&node, to.as_deref()) => {
+        taken = take(&backups, &database, backup, wanted) => taken,
+        () = replaced(node, to.as_deref()) => {
             Err("the cluster uses another archive now".to_owned())
         }
     };
@@ -102,7 +103,7 @@ async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId, wan
                 (None, Some(why)) => format!(". The backup is a full one: {why}"),
                 (None, None) => String::new(),
             };
-            let omitted = node.backups.progress().and_then(|progress| progress.omitted);
+            let omitted = backups.progress().and_then(|progress| progress.omitted);
             let kind = kind + &omitted.map(|it| format!(". It lacks {it}")).unwrap_or_default();
             let (size, stored) = (bytes(record.bytes), bytes(record.stored));
             format!("{me} took backup {backup} in {took}: {size}, {stored} in the archive{kind}")
@@ -114,19 +115,19 @@ async fn run_one(node: Arc<Node>, database: Arc<Database>, backup: BackupId, wan
         Err(_) => tracing::warn!("{text}"),
     }
     let because = Because::new("backup", text);
-    record(&node, Change::Note { kind: "backup".to_owned(), because }).await;
+    node.record(Change::Note { kind: "backup".to_owned(), because }).await;
     if taken.is_ok() {
-        super::coverage::has_backup(&node).await;
+        super::coverage::has_backup(node).await;
     }
-    node.backups.change(|progress| progress.waiting = None);
-    node.backups.change(|progress| match taken {
+    backups.change(|progress| progress.waiting = None);
+    backups.change(|progress| match taken {
         Ok(_) => progress.step = Step::Done,
         Err(why) => (progress.step, progress.failure) = (Step::Failed, Some(why)),
     });
     node.wake.notify_one();
 }
 
-impl super::Backups {
+impl Backups {
     pub(super) fn change(&self, change: impl FnOnce(&mut Progress)) {
         if let Some(progress) = lock(&self.taken).as_mut() {
             change(progress);
@@ -135,29 +136,30 @@ impl super::Backups {
 }
 
 /// Shows an outage of the bucket in the log and in the backup's progress.
-fn patience(node: Arc<Node>, id: BackupId) -> Patience {
+fn patience(backups: Arc<Backups>, id: BackupId) -> Patience {
     Patience::new(OUTAGE_MAX, move |why| {
         match why {
             Some(why) => tracing::warn!(why, "the backup waits for the archive"),
             None => tracing::info!("the archive answers again: the backup continues"),
         }
-        if let Some(progress) = lock(&node.backups.taken).as_mut().filter(|it| it.backup == id) {
+        if let Some(progress) = lock(&backups.taken).as_mut().filter(|it| it.backup == id) {
             progress.waiting = why.map(str::to_owned);
         }
     })
 }
 
 async fn take(
-    node: &Arc<Node>,
+    backups: &Arc<Backups>,
     database: &Database,
     id: BackupId,
     wanted: Kind,
 ) -> Result<Taken, String> {
-    let place = writable(node, BACKUP_FOLDER_WAIT).await?;
+    let node = &backups.node;
+    let place = writable(backups, BACKUP_FOLDER_WAIT).await?;
     let state = node.parts.consensus.state();
     let spec = state.document().scheduled_backup();
     let keys = place.keys().to_vec();
-    let store = patience(Arc::clone(node), id).with(&apart(move || place.open()).await?);
+    let store = patience(Arc::clone(backups), id).with(&apart(move || place.open()).await?);
     let (parent, why_full) = match wanted {
         Kind::Incremental => {
             parent(node, &store, &spec, database.options.install.major(), id).await
@@ -165,9 +167,9 @@ async fn take(
         Kind::Full => (None, None),
     };
     checkpoint(node, database, &state).await?;
-    node.backups.change(|progress| progress.step = Step::Copy);
+    backups.change(|progress| progress.step = Step::Copy);
     let on_progress = |done, total| {
-        node.backups.change(|progress| (progress.done, progress.total) = (done, total));
+        backups.change(|progress| (progress.done, progress.total) = (done, total));
     };
     let options = CopyOptions { max_rate_mb: spec.max_rate_mb, parent };
     let socket = database.options.socket();
@@ -183,23 +185,23 @@ async fn take(
     .await;
     match &copied {
         Err(quorate_backup::Error::BadPages { pages, .. }) => {
-            damage::update(node, Some(pages.clone())).await;
+            damage::update(backups, Some(pages.clone())).await;
         }
         // A full backup has checked every page.
-        Ok(_) if parent.is_none() => damage::update(node, Some(Vec::new())).await,
+        Ok(_) if parent.is_none() => damage::update(backups, Some(Vec::new())).await,
         Ok(_) | Err(_) => {}
     }
     let copied = copied.map_err(Failure::from)?.encrypted_to(keys);
-    let (files, omitted) = Box::pin(super::tables::save(node, &store, id)).await?;
-    node.backups.change(|progress| progress.omitted = omitted);
+    let (files, omitted) = Box::pin(super::tables::save(backups, &store, id)).await?;
+    backups.change(|progress| progress.omitted = omitted);
     let copied = Arc::new(copied.with_files(files));
     let why_full = why_full.or(copied.why_full().map(str::to_owned));
-    node.backups.change(|progress| progress.step = Step::Wal);
+    backups.change(|progress| progress.step = Step::Wal);
     let wait = BACKUP_WAL_WAIT + Duration::from_millis(state.document().archive.every_ms);
     let (mut reached, mut deadline) = (Lsn(0), clock::now() + wait);
     let mut ended = None;
     loop {
-        check_own(node)?;
+        check_own(backups)?;
         let to = copied.to();
         let (why, pause) = match archived_up_to(node) {
             Ok(end) if end >= to => {
@@ -339,10 +341,11 @@ struct Memory {
 }
 
 /// Begins backups that are due, while this node is the one that copies. Runs until the process ends.
-pub(super) async fn run(node: Arc<Node>) {
+pub(super) async fn run(backups: Arc<Backups>) {
+    let node = &backups.node;
     let mut memory = Memory::default();
     loop {
-        damage::update(&node, None).await;
+        damage::update(&backups, None).await;
         sleep(BACKUP_LOOK).await;
         let state = node.parts.consensus.state();
         let to = state.document().archive.to.clone();
@@ -353,24 +356,24 @@ pub(super) async fn run(node: Arc<Node>) {
         if !is_same_archive || memory.inherited != inherited {
             memory = Memory { to: to.clone(), folder, keys, inherited, ..Memory::default() };
         }
-        let is_ours = || chosen(&node, &[]).is_ok_and(|(name, _)| name == node.parts.me);
+        let is_ours = || chosen(node, &[]).is_ok_and(|(name, _)| name == node.parts.me);
         let rests = memory.tried.is_some_and(|at| clock::now().since(at) < BACKUP_RETRY);
-        if to.is_none() || rests || copier(&node).is_some() || !is_ours() {
+        if to.is_none() || rests || copier(node).is_some() || !is_ours() {
             continue;
         }
-        if writable(&node, Duration::ZERO).await.is_err() {
+        if writable(&backups, Duration::ZERO).await.is_err() {
             continue;
         }
         let due = tokio::select! {
-            due = memory.is_due(&node, &state) => due,
-            () = replaced(&node, to.as_deref()) => continue,
+            due = memory.is_due(&backups, &state) => due,
+            () = replaced(node, to.as_deref()) => continue,
         };
         match due {
             Ok(None) => {}
             Ok(Some(why)) => {
                 tracing::info!("a backup begins: {why}");
                 memory.tried = Some(clock::now());
-                if let Err(why) = begin(&node, Kind::Incremental) {
+                if let Err(why) = begin(&backups, Kind::Incremental) {
                     tracing::info!(why, "cannot start the backup");
                 }
             }
@@ -382,13 +385,14 @@ pub(super) async fn run(node: Arc<Node>) {
 
 impl Memory {
     /// Why a backup is due. Reads the archive only if the local state suggests that one is.
-    async fn is_due(&mut self, node: &Node, state: &State) -> Result<Option<String>, String> {
+    async fn is_due(&mut self, backups: &Backups, state: &State) -> Result<Option<String>, String> {
+        let node = &backups.node;
         let spec = state.document().scheduled_backup();
         let coverage = node.with_view(|view| observed::writer_word(view)?.coverage);
         let mut full = std::mem::take(&mut self.full);
         if coverage.is_some_and(|coverage| is_late(&spec, coverage.newest)) {
             // The writer's summary may not have the last backup yet.
-            check_own(node)?;
+            check_own(backups)?;
             let (store, cluster) = (store(node).await?, node.parts.consensus.state());
             let list =
                 move || Ok((periodic_listing(&*store, &cluster.authority, &mut full)?, full));
@@ -413,7 +417,7 @@ impl Memory {
         if gap.is_none() && self.searched == term {
             return Ok(None);
         }
-        let listing = own_listing(node, &store(node).await?).await?;
+        let listing = own_listing(backups, &store(node).await?).await?;
         if state.archive.moved.is_some() && restorable_backups(&listing).is_empty() {
             return Ok(Some("the archive's new folder has no backup yet".to_owned()));
         }

@@ -13,6 +13,7 @@ use quorate_link::clock;
 use quorate_postgres::{ServerOptions, StagedWal};
 use tokio::time::timeout;
 
+use super::Following;
 use super::limits::{ANSWER_WAIT, ARCHIVE_EVERY, ARCHIVE_WAIT, NOTICE_EVERY};
 use crate::database::Database;
 use crate::features::backup::{Failure, apart};
@@ -103,20 +104,20 @@ pub fn outdated(notice: Option<Claim>, me: &str, ends_on: TimelineId) -> Option<
 
 /// Places the WAL that follows `end`. Returns whether there was any.
 pub(super) async fn place(
-    node: &Node,
+    following: &Following,
     database: &Database,
     folder: &Folder,
     end: &Report,
 ) -> Result<bool, String> {
     let silent = || format!("the archive {folder} does not answer");
-    let mut reader = Arc::clone(&node.following.reader).try_lock_owned().map_err(|_| silent())?;
+    let mut reader = Arc::clone(&following.reader).try_lock_owned().map_err(|_| silent())?;
     tokio::time::sleep(reader.as_ref().map(|r| r.due.since(clock::now())).unwrap_or_default())
         .await;
     let received = database.admin.probe().await.ok().and_then(|probe| probe.received);
-    let has = node.following.lock().placed.max(received).unwrap_or_default().max(end.lsn);
+    let has = following.lock().placed.max(received).unwrap_or_default().max(end.lsn);
     let (options, own, at, access) =
-        (Arc::clone(&database.options), end.clone(), folder.clone(), access(node));
-    let state = node.parts.consensus.state();
+        (Arc::clone(&database.options), end.clone(), folder.clone(), access(&following.node));
+    let state = following.node.parts.consensus.state();
     let fetching = apart(move || {
         let mut open = match reader.take().filter(|open| open.folder == at) {
             Some(open) => open,
@@ -139,7 +140,7 @@ pub(super) async fn place(
     let commit = database.admin.last_replayed_commit().await.ok().flatten();
     // No `await` from here on: a closed relay must find the WAL at rest.
     let is_more = staged.map(StagedWal::install).transpose().map_err(|e| e.to_string())?.is_some();
-    let mut known = node.following.lock();
+    let mut known = following.lock();
     (known.placed, known.refusal) = (Some(until), None);
     known.see_timeline(head.as_ref().map(|head| head.timeline));
     for (at, lsn) in commit.into_iter().chain(head.map(|head| (head.complete_until, head.end))) {
@@ -251,12 +252,13 @@ pub fn first_backup(listing: &Listing) -> Result<&BackupRecord, String> {
 
 /// Unpacks that backup into `data`, with the WAL that makes it consistent.
 pub(super) async fn unpack(
-    node: &Node,
+    following: &Following,
     folder: &Folder,
     (options, data): (&ServerOptions, PathBuf),
     progress: impl FnMut(u64, u64) + Send + 'static,
 ) -> Result<(), String> {
-    let busy = Arc::clone(&node.following.reader).lock_owned().await;
+    let node = &following.node;
+    let busy = Arc::clone(&following.reader).lock_owned().await;
     let listing = survey(node, folder).await?;
     if Some(listing.record.system_id) != node.parts.consensus.state().system_id {
         return Err(format!("the archive {folder} holds another database"));

@@ -3,19 +3,19 @@
 use std::io;
 use std::sync::Arc;
 
-use quorate_core::Report;
 use quorate_core::authority::Inheritance;
 use quorate_core::follow::Copy;
 use quorate_core::state::{Partner, Source};
+use quorate_core::{NodeId, Report, Term};
 use quorate_postgres::{Error, Settings, clone_by, clone_foreign, copy_dir};
 use quorate_replication::{BoxFuture, BoxStream, Target};
 
 use super::call::{Ask, Reply, call};
 use super::login::Login;
-use super::{archive, foreign};
+use super::{Following, archive, foreign};
 use crate::database::Database;
-use crate::node::{Node, wall_millis};
-use crate::wal::feed::Answer;
+use crate::node::wall_millis;
+use crate::wal::feed::{self, Answer};
 
 /// Connects `pg_basebackup` and `pg_rewind` to the other cluster's writer.
 struct FromCluster {
@@ -42,19 +42,28 @@ impl Target for FromCluster {
     }
 }
 
+/// The way to the writer's server, or to that of the cluster that leads.
+pub(crate) fn writer_target(
+    following: &Following,
+    (writer, term): (NodeId, Term),
+) -> Arc<dyn Target> {
+    let target = feed::Copy { writer, term, links: following.node.parts.links.clone() };
+    copy_target(following).unwrap_or_else(|| Arc::new(target))
+}
+
 /// The target for copies, while this cluster follows another one.
-pub(crate) fn copy_target(node: &Node) -> Option<Arc<dyn Target>> {
-    let state = node.parts.consensus.state();
+fn copy_target(following: &Following) -> Option<Arc<dyn Target>> {
+    let state = following.node.parts.consensus.state();
     let partner = state.lead.source().and(state.lead.partner())?.clone();
-    let writer = node.following.remote_status(&partner).and_then(|(remote, _)| remote.writer);
-    let writer = writer.map(|writer| node.following.route(&writer.link));
+    let writer = following.remote_status(&partner).and_then(|(remote, _)| remote.writer);
+    let writer = writer.map(|writer| following.route(&writer.link));
     let (number, system_id) = (state.lead.number, state.system_id);
     Some(Arc::new(FromCluster { writer, partner, number, system_id }))
 }
 
 /// Replaces the data directory by a copy from the source.
 pub(crate) async fn clone(
-    node: &Node,
+    following: &Following,
     database: &Database,
     (source, settings): (&Source, &Settings),
     progress: impl FnMut(u64, u64) + Send + 'static,
@@ -66,7 +75,8 @@ pub(crate) async fn clone(
         }
         Source::Server { .. } => {
             let login = Login::of(source)?;
-            let host = foreign::best(&login, node.parts.consensus.state().system_id).await?.host;
+            let host =
+                foreign::best(&login, following.node.parts.consensus.state().system_id).await?.host;
             database.relays.copy.set_target(Some(Arc::new(foreign::Copy { login, host })));
             database.directory.before_copy().await.map_err(explain)?;
             clone_foreign(options, settings, &copy_dir(options), progress)
@@ -75,7 +85,7 @@ pub(crate) async fn clone(
         }
         Source::Archive(folder) => {
             database.directory.before_copy().await.map_err(explain)?;
-            let fill = |data| archive::unpack(node, folder, (options, data), progress);
+            let fill = |data| archive::unpack(following, folder, (options, data), progress);
             clone_by(options, settings, fill).await.map_err(explain)??;
         }
     }
@@ -86,10 +96,10 @@ pub(crate) async fn clone(
 ///
 /// # Errors
 /// Why it has no usable copy.
-pub async fn own_copy(node: &Node) -> Result<Copy, String> {
-    let state = node.parts.consensus.state();
+pub async fn own_copy(following: &Following) -> Result<Copy, String> {
+    let state = following.node.parts.consensus.state();
     let (term, words) = (state.authority.term, |e: Error| e.to_string());
-    let database = node.parts.database.as_ref().ok_or("a witness has no data")?;
+    let database = following.node.parts.database.as_ref().ok_or("a witness has no data")?;
     let probe = database.admin.probe().await.map_err(words)?;
     let replayed = probe.replayed.filter(|_| probe.in_recovery && !state.lead.leads());
     let (end, bytes) =
@@ -110,8 +120,8 @@ pub async fn own_copy(node: &Node) -> Result<Copy, String> {
     let is_leaders = timeline >= state.authority.timeline_max;
     let last_commit = last_commit.filter(|(_, at)| is_leaders && *at <= end).map(|(time, _)| time);
     let is_admitted = database.is_admitted(term);
-    let lag = node.following.lag(term, end).filter(|_| is_admitted);
-    let mut known = node.following.lock();
+    let lag = following.lag(term, end).filter(|_| is_admitted);
+    let mut known = following.lock();
     Ok(Copy {
         wal,
         received: probe.received.max(known.placed).unwrap_or_default().max(end),

@@ -14,13 +14,12 @@ use tokio::time::sleep;
 use super::call::{Ask, Reply, call, unexpected};
 use super::limits::{ARCHIVE_EVERY, FEED_RETRY, LOOK_EVERY};
 use super::login::Login;
-use super::{archive, foreign};
-use crate::node::Node;
+use super::{Following, archive, foreign};
 use crate::wal::feed::{Answer, FeedNews, Follow};
 
 /// The target of the relay. `local` does what is the same for every sender.
 pub(crate) struct FromSource {
-    pub(crate) node: Arc<Node>,
+    pub(crate) following: Arc<Following>,
     pub(crate) local: Follow,
 }
 
@@ -36,7 +35,7 @@ impl Target for FromSource {
                 Ok(Some(stream)) => return Ok(stream),
                 Ok(None) => (ARCHIVE_EVERY, "the archive has no more WAL".to_owned()),
                 Err(why) => {
-                    let mut known = self.node.following.lock();
+                    let mut known = self.following.lock();
                     let is_new = known.refusal.replace(why.clone()).as_ref() != Some(&why);
                     if is_new {
                         tracing::info!(why, "this node gets no WAL from the source");
@@ -52,7 +51,7 @@ impl Target for FromSource {
 
     fn asked(&self, timeline: TimelineId, from: Lsn) -> BoxFuture<'_, io::Result<()>> {
         // A foreign standby may be promoted while it streams. A new tunnel checks its new history.
-        let is_foreign = self.node.parts.consensus.state().lead.partner().is_none();
+        let is_foreign = self.following.node.parts.consensus.state().lead.partner().is_none();
         let newest =
             self.local.timelines.lock().unwrap_or_else(PoisonError::into_inner).last().copied();
         if is_foreign && Some(timeline) > newest {
@@ -65,7 +64,7 @@ impl Target for FromSource {
 impl FromSource {
     /// `None`: this node has all WAL of the archive, and no other way to get more.
     async fn connect(&self, end: &Report, needs: Option<Lsn>) -> Result<Option<BoxStream>, String> {
-        let state = self.node.parts.consensus.state();
+        let state = self.following.node.parts.consensus.state();
         let source = state.lead.source().ok_or("the cluster no longer follows")?;
         let answered = match source {
             Source::Archive(folder) => return self.place(folder, end, needs).await,
@@ -77,7 +76,7 @@ impl FromSource {
             }
         };
         let (answer, stream) = match (answered, source.archive()) {
-            (Err(link), Some(folder)) if self.node.following.is_link_lost() => {
+            (Err(link), Some(folder)) if self.following.is_link_lost() => {
                 return self
                     .place(folder, end, needs)
                     .await
@@ -91,7 +90,7 @@ impl FromSource {
         {
             return Ok(Some(ended));
         }
-        self.node.following.lock().placed = None;
+        self.following.lock().placed = None;
         self.local.accept(answer, end, needs.is_some()).await.map_err(|e| e.to_string())?;
         Ok(Some(stream))
     }
@@ -103,7 +102,7 @@ impl FromSource {
         end: &Report,
         needs: Option<Lsn>,
     ) -> Result<(Answer, BoxStream), String> {
-        let following = &self.node.following;
+        let following = &self.following;
         let silent = || {
             following
                 .failure(partner)
@@ -138,7 +137,7 @@ impl FromSource {
         needs: Option<Lsn>,
     ) -> Result<Option<BoxStream>, String> {
         let database = &self.local.database;
-        let is_more = archive::place(&self.node, database, folder, end).await?;
+        let is_more = archive::place(&self.following, database, folder, end).await?;
         if needs.is_none() {
             database.admit(self.local.term, end.lsn);
         }

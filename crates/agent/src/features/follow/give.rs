@@ -12,7 +12,7 @@ use quorate_postgres::Admin;
 use tokio::time::{sleep, timeout};
 
 use super::limits::{CATCH_UP_POLL, CATCH_UP_WAIT, GIVE_WAIT, LAST_UPLOAD_WAIT};
-use super::{mirror, slots};
+use super::{Following, mirror, slots};
 use crate::features::subscriptions::obstacles_to_handover;
 use crate::node::Node;
 
@@ -50,7 +50,8 @@ pub(super) async fn give(
 }
 
 /// On the writer: everything that keeps it from handing over.
-pub(crate) async fn obstacles(node: &Node, to: &Partner) -> Vec<String> {
+pub(crate) async fn obstacles(following: &Following, to: &Partner) -> Vec<String> {
+    let node = &following.node;
     let state = node.parts.consensus.state();
     let (Some(database), Some(_)) = (&node.parts.database, node.serves(&state)) else {
         return vec!["its writer does not serve now".to_owned()];
@@ -72,12 +73,12 @@ pub(crate) async fn obstacles(node: &Node, to: &Partner) -> Vec<String> {
     }
     all.extend(of_features(&state, slots));
     all.extend(of_subscriptions(admin).await);
-    let Some((remote, _)) = node.following.remote_status(to) else {
-        let why = node.following.failure(to).map(|why| why.to_string()).unwrap_or_default();
+    let Some((remote, _)) = following.remote_status(to) else {
+        let why = following.failure(to).map(|why| why.to_string()).unwrap_or_default();
         all.push(format!("it cannot reach this cluster, so it could not follow: {why}"));
         return all;
     };
-    all.extend(slots::obstacles(node, &state, to));
+    all.extend(slots::obstacles(following, &state, to));
     // Without those, a follower with older nodes may still lead, with its own document.
     let needs_records = !state.streams.is_empty() || !state.lead.further.is_empty();
     let digest = state.records_for(to).as_ref().map(mirror::digest);
@@ -109,19 +110,19 @@ async fn of_subscriptions(admin: &Admin) -> Vec<String> {
 /// `last_commit` makes a synchronous commit, which flushes those that did not wait for the disk, and
 /// lets no later one return.
 pub(crate) async fn last_wal(
-    node: &Node,
+    following: &Following,
     to: &Partner,
     last_commit: impl Future<Output = Result<(), String>>,
 ) -> Result<Lsn, String> {
-    let database = node.parts.database.as_ref().ok_or("no data directory")?;
+    let database = following.node.parts.database.as_ref().ok_or("no data directory")?;
     let (admin, name) = (&database.admin, to.standby_name());
     let caught_up = async {
         last_commit.await?;
         // A client may have created or changed one before the gate closed.
         let mut hasty = of_subscriptions(admin).await;
-        let state = node.parts.consensus.state();
+        let state = following.node.parts.consensus.state();
         hasty.extend(of_features(&state, admin.lasting_slots().await.map_err(|e| e.to_string())?));
-        hasty.extend(slots::obstacles(node, &state, to));
+        hasty.extend(slots::obstacles(following, &state, to));
         if !hasty.is_empty() {
             return Err(hasty.join("; "));
         }
@@ -142,6 +143,7 @@ pub(crate) async fn last_wal(
     let late = |_| format!("the follower did not catch up in {} s", CATCH_UP_WAIT.as_secs());
     let end = timeout(CATCH_UP_WAIT, caught_up).await.map_err(late)??;
     // A cluster that follows archives nothing. An archive that is down must not prevent the change.
-    let _may_lack_the_end = timeout(LAST_UPLOAD_WAIT, crate::features::backup::flush(node)).await;
+    let _may_lack_the_end =
+        timeout(LAST_UPLOAD_WAIT, crate::features::backup::flush(&following.backups)).await;
     Ok(end)
 }

@@ -17,6 +17,7 @@ use quorate_replication::BoxFuture;
 use super::archive::Reader;
 use super::call::RemoteStatus;
 use super::limits::{ANSWER_FRESH, ARCHIVE_AFTER, START_WAIT};
+use crate::features::backup::Backups;
 use crate::node::Node;
 
 /// What the layer above this crate does for other clusters.
@@ -38,6 +39,8 @@ pub trait Services: Send + Sync {
 
 /// This node's part among clusters that lead and follow.
 pub struct Following {
+    pub(super) node: Arc<Node>,
+    pub(super) backups: Arc<Backups>,
     known: Mutex<Known>,
     began: Moment,
     routes: OnceLock<BTreeMap<String, String>>,
@@ -99,14 +102,19 @@ impl Known {
     }
 }
 
-impl Default for Following {
-    fn default() -> Self {
-        let (known, routes, services, reader) = Default::default();
-        Self { known, began: clock::now(), routes, services, reader }
-    }
-}
-
 impl Following {
+    pub(crate) fn new(node: &Arc<Node>, backups: &Arc<Backups>) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            backups: Arc::clone(backups),
+            known: Mutex::default(),
+            began: clock::now(),
+            routes: OnceLock::default(),
+            services: OnceLock::default(),
+            reader: Arc::default(),
+        })
+    }
+
     /// Sets the services, once the node has them.
     pub fn set_services(&self, services: Box<dyn Services>) {
         let _ = self.services.set(services);

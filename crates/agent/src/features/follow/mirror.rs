@@ -10,25 +10,27 @@ use quorate_core::status::{Doing, NodeStatus};
 use quorate_link::clock;
 use tokio::time::sleep;
 
+use super::Following;
 use super::call::{Ask, LeadersRecords, Reply, call, unexpected};
 use super::knowledge::heard;
 use super::limits::{LOOK_EVERY, MIRROR_RETRY};
 use crate::node::Node;
 
 /// Runs until the process ends. Only the first data node that is heard does the work.
-pub(super) async fn run(node: Arc<Node>) {
+pub(super) async fn run(following: Arc<Following>) {
+    let node = &following.node;
     loop {
         node.state_is(|state| state.lead.source().and(state.lead.partner()).is_some()).await;
         sleep(LOOK_EVERY).await;
-        let (state, nodes) = (node.parts.consensus.state(), heard(&node));
+        let (state, nodes) = (node.parts.consensus.state(), heard(node));
         let first = state.data_nodes().find(|name| nodes.iter().any(|it| it.node == *name));
         let failure = match first == Some(node.parts.me) {
-            true => Box::pin(step(&node, &state, &nodes)).await.err(),
+            true => Box::pin(step(&following, &state, &nodes)).await.err(),
             false => None,
         };
         let has_failed = failure.is_some();
         {
-            let mut known = node.following.lock();
+            let mut known = following.lock();
             let since = known.unmirrored.take().map_or_else(clock::now, |(_, since)| since);
             known.unmirrored = failure.map(|why| (why, since));
         }
@@ -38,26 +40,28 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-async fn step(node: &Node, state: &State, nodes: &[NodeStatus]) -> Result<(), String> {
+async fn step(following: &Following, state: &State, nodes: &[NodeStatus]) -> Result<(), String> {
     let (term, mirror) = (state.authority.term, state.lead.mirror.as_ref());
     let has_copy = |it: &NodeStatus| it.term == term && it.doing == Doing::Following;
     if mirror.is_some_and(|it| it.former.is_some()) && nodes.iter().any(has_copy) {
-        return node.commit(LeadChange::SettleVersion { term, is_copied: true }.into()).await;
+        let change = LeadChange::SettleVersion { term, is_copied: true };
+        return following.node.commit(change.into()).await;
     }
     let Some(leader) = state.lead.source().and(state.lead.partner()) else { return Ok(()) };
-    let Some((remote, address)) = node.following.remote_status(leader) else { return Ok(()) };
+    let Some((remote, address)) = following.remote_status(leader) else { return Ok(()) };
     let digest = remote.mirror.filter(|_| remote.claim.is_some()).and_then(|it| it.digest);
     if digest.is_none() || digest == mirror.and_then(|it| it.digest) {
         return Ok(());
     }
-    take(node, leader, &address).await
+    take(following, leader, &address).await
 }
 
 /// Reads the leader's present records, and makes them this cluster's.
 ///
 /// # Errors
 /// Why this cluster may lack them.
-pub async fn take(node: &Node, leader: &Partner, address: &str) -> Result<(), String> {
+pub async fn take(following: &Following, leader: &Partner, address: &str) -> Result<(), String> {
+    let node = &following.node;
     let state = node.parts.consensus.state();
     let mirror = state.lead.mirror.as_ref();
     let reply = call(address, leader, Ask::Records).await.map_err(|why| why.to_string())?.0;
@@ -69,7 +73,7 @@ pub async fn take(node: &Node, leader: &Partner, address: &str) -> Result<(), St
     let LeadersRecords { records, digest, generations, major } = *theirs;
     let own_major = node.parts.database.as_ref().map(|it| it.options.install.major());
     let own_major = state.authority.version.map(|it| it.major).or(own_major);
-    let rejected = Box::pin(rejected_settings(node, &state, &records)).await?;
+    let rejected = Box::pin(rejected_settings(following, &state, &records)).await?;
     let (expect, majors) = (mirror.map(|it| it.revision), own_major.zip(major));
     let change = Mirrored { expect, records, digest: Some(digest), generations, majors, rejected };
     node.commit(LeadChange::Mirror(Box::new(change)).into()).await
@@ -78,7 +82,7 @@ pub async fn take(node: &Node, leader: &Partner, address: &str) -> Result<(), St
 /// The leader's settings with which PostgreSQL would not start on this host. They must not keep the
 /// others, such as access rules, from arriving.
 async fn rejected_settings(
-    node: &Node,
+    following: &Following,
     state: &State,
     records: &Records,
 ) -> Result<BTreeSet<String>, String> {
@@ -88,7 +92,7 @@ async fn rejected_settings(
     if next.postgresql == accepted.postgresql || records.system_id != state.system_id {
         return Ok(rejected);
     }
-    let services = node.following.services()?;
+    let services = following.services()?;
     if services.objection(&accepted, &next).await?.is_none() {
         return Ok(rejected);
     }

@@ -6,24 +6,26 @@ use std::time::Duration;
 use quorate_core::state::{Claim, Folder, LeadChange, State};
 use tokio::time::{sleep, timeout};
 
+use super::Following;
 use super::archive::{upgrades, with_store};
 use super::limits::{CLAIM_POLL, NOTICE_EVERY};
 use super::watch::yield_to_claim;
 use crate::node::Node;
 
 /// Runs until the process ends. A store that hangs blocks only this task, and one thread.
-pub(super) async fn run(node: Arc<Node>) {
+pub(super) async fn run(following: Arc<Following>) {
+    let node = &following.node;
     let (mut states, mut posted) = (node.parts.consensus.watch(), None);
     loop {
         let state = Arc::clone(&states.borrow_and_update());
         let writes = state.authority.writer == Some(node.parts.me);
-        let is_first = !node.following.lock().has_read_notice;
+        let is_first = !following.lock().has_read_notice;
         if state.lead.leads() && (writes || is_first) && node.parts.database.is_some() {
-            read(&node, &state).await;
+            read(&following, &state).await;
         }
-        node.following.lock().has_read_notice = !state.cluster_id.is_empty();
-        post(&node, &state, &mut posted).await;
-        let pause = point_to_leader(&node, &state, &mut posted).await;
+        following.lock().has_read_notice = !state.cluster_id.is_empty();
+        post(&following, &state, &mut posted).await;
+        let pause = point_to_leader(&following, &state, &mut posted).await;
         let is_news =
             |now: &Arc<State>| (&now.cluster_id, &now.lead) != (&state.cluster_id, &state.lead);
         if timeout(pause, states.wait_for(is_news)).await.is_ok_and(|news| news.is_err()) {
@@ -34,14 +36,15 @@ pub(super) async fn run(node: Arc<Node>) {
 
 /// Yields to a claim in this cluster's archive. A follower that has missed a switch of the major
 /// version may know only the folder from before it.
-async fn read(node: &Node, state: &State) {
+async fn read(following: &Following, state: &State) {
     let Some(current) = state.places().archive else { return };
     let named = |name: &str| Folder { name: name.to_owned(), ..current.clone() };
     let former = state.archive.before_upgrade().map(named);
     for folder in [current].into_iter().chain(former) {
-        let found = with_store(node, &folder, |store| quorate_backup::superseded(&*store)).await;
+        let found =
+            with_store(&following.node, &folder, |store| quorate_backup::superseded(&*store)).await;
         if let Ok(Some(claim)) = found {
-            yield_to_claim(node, &claim).await;
+            yield_to_claim(following, &claim).await;
         }
     }
 }
@@ -60,14 +63,15 @@ async fn supersede(node: &Node, known: &Folder, claim: &Claim) -> Result<(), Str
 }
 
 /// Leaves this cluster's claim in the former leader's archive, once.
-async fn post(node: &Node, state: &State, posted: &mut Option<Claim>) {
+async fn post(following: &Following, state: &State, posted: &mut Option<Claim>) {
+    let node = &following.node;
     let (Some((claim, Some(folder))), Some(_)) = (&state.lead.untold, &node.parts.database) else {
         return;
     };
     if posted.as_ref() != Some(claim) {
         let written = supersede(node, folder, claim).await;
         *posted = written.is_ok().then(|| claim.clone());
-        node.following.lock().unposted = written.err();
+        following.lock().unposted = written.err();
     }
     // Without a link, no confirmation can come.
     if posted.is_some() && state.lead.partner().is_none() {
@@ -78,15 +82,20 @@ async fn post(node: &Node, state: &State, posted: &mut Option<Claim>) {
 /// After a planned change, leaves the leader's claim in this cluster's own archive, once. A cluster
 /// that follows only that archive would otherwise take it for current, and so would a restore.
 /// Returns when to look again.
-async fn point_to_leader(node: &Node, state: &State, posted: &mut Option<Claim>) -> Duration {
+async fn point_to_leader(
+    following: &Following,
+    state: &State,
+    posted: &mut Option<Claim>,
+) -> Duration {
     let has_led = state.lead.source().is_some() && state.lead.rehearsed.is_some();
-    let folder = state.places().archive.filter(|_| has_led && node.parts.database.is_some());
-    let theirs = state.lead.partner().and_then(|leader| node.following.remote_status(leader));
+    let folder =
+        state.places().archive.filter(|_| has_led && following.node.parts.database.is_some());
+    let theirs = state.lead.partner().and_then(|leader| following.remote_status(leader));
     let theirs = theirs.and_then(|(remote, _)| remote.claim);
     let is_new = |claim: &Claim| posted.as_ref().is_none_or(|old| old.number != claim.number);
     let Some(folder) = folder else { return NOTICE_EVERY };
     let Some(claim) = theirs.filter(is_new) else { return CLAIM_POLL };
-    let written = with_store(node, &folder, move |store| {
+    let written = with_store(&following.node, &folder, move |store| {
         if quorate_backup::superseded(&*store)?.is_none_or(|old| old.timeline < claim.timeline) {
             quorate_backup::supersede(&*store, &claim)?;
         }

@@ -13,28 +13,35 @@ use tokio::sync::{Semaphore, watch};
 
 use super::call::{Ask, Call, FORGOTTEN, Offer, Reply};
 use super::limits::{ANSWER_WAIT, MESSAGE_BYTES_MAX, STREAMS_MAX};
+use super::older_releases::is_older;
 use super::watch::{own_status, record_remote_status};
-use super::{give, mirror};
-use crate::node::{Node, wall_millis};
-use crate::wal::feed::{Answer, Lineage};
+use super::{Following, give, mirror};
+use crate::node::{Lineage, Node, wall_millis};
+use crate::wal::feed::Answer;
 use crate::wal::tunnel::judge;
 
 static STREAMS: Semaphore = Semaphore::const_new(STREAMS_MAX);
 
 /// Answers a call. Returns soon: only a caller with the pair's secret gets a task of its own.
-pub async fn serve(node: Arc<Node>, Call { key, follow: ask }: Call, mut stream: LinkStream) {
+pub async fn serve(
+    following: Arc<Following>,
+    Call { key, follow: ask }: Call,
+    mut stream: LinkStream,
+) {
     let reply = match ask {
-        Ask::Inspect { cluster } => offer(&node, &key, &cluster, None).await,
-        Ask::Pair(partner) => offer(&node, &key, &partner.id, Some(&partner)).await,
-        _ if partner(&node.parts.consensus.state(), &key).is_none() => Err(FORGOTTEN.to_owned()),
+        Ask::Inspect { cluster } => offer(&following, &key, &cluster, None).await,
+        Ask::Pair(partner) => offer(&following, &key, &partner.id, Some(&partner)).await,
+        _ if partner(&following.node.parts.consensus.state(), &key).is_none() => {
+            Err(FORGOTTEN.to_owned())
+        }
         ask => {
             let Ok(place) = STREAMS.try_acquire() else { return };
             tokio::spawn(async move {
-                let (mut states, _place) = (node.parts.consensus.watch(), place);
+                let (mut states, _place) = (following.node.parts.consensus.watch(), place);
                 let forgotten =
                     async { states.wait_for(|s| partner(s, &key).is_none()).await.is_ok() };
                 tokio::select! {
-                    _ = Box::pin(converse(&node, &key, ask, stream)) => {}
+                    _ = Box::pin(converse(&following, &key, ask, stream)) => {}
                     _ = forgotten => {}
                 }
             });
@@ -56,26 +63,27 @@ async fn send(stream: &mut LinkStream, reply: Result<Reply, String>) -> Option<(
 }
 
 async fn converse(
-    node: &Arc<Node>,
+    following: &Arc<Following>,
     key: &Secret,
     mut ask: Ask,
     mut stream: LinkStream,
 ) -> Option<()> {
+    let node = &following.node;
     loop {
         let caller = partner(&node.parts.consensus.state(), key)?;
         let reply = match ask {
             Ask::Look(theirs) => {
-                record_remote_status(node, &caller, &theirs).await;
-                Ok(Reply::Status(Box::new(own_status(node, &caller))))
+                record_remote_status(following, &caller, &theirs).await;
+                Ok(Reply::Status(Box::new(own_status(following, &caller))))
             }
-            Ask::TakeBack => node.following.services().ok()?.take_lead().await.map(Reply::Tried),
-            Ask::Obstacles => Ok(Reply::Obstacles(give::obstacles(node, &caller).await)),
+            Ask::TakeBack => following.services().ok()?.take_lead().await.map(Reply::Tried),
+            Ask::Obstacles => Ok(Reply::Obstacles(give::obstacles(following, &caller).await)),
             Ask::Give { number, given } => {
                 give::give(node, &caller, number, given).await.map(Reply::Given)
             }
             Ask::Records => mirror::give(node, &caller).await,
             Ask::Http => {
-                let services = node.following.services().ok()?;
+                let services = following.services().ok()?;
                 send(&mut stream, Ok(Reply::Http)).await?;
                 stream.allow_slow_reader();
                 services.serve_http(stream).await;
@@ -98,11 +106,12 @@ async fn converse(
 }
 
 async fn offer(
-    node: &Node,
+    following: &Following,
     token: &Secret,
     id: &str,
     pair: Option<&Partner>,
 ) -> Result<Reply, String> {
+    let node = &following.node;
     let token_hash = token.0.parse::<Token>().map_err(|e| e.to_string())?.secret_hash();
     let state = node.parts.consensus.read().await.map_err(|e| format!("{e}. {}", e.hint()))?;
     state.check_follower_token(wall_millis(), &token_hash)?;
@@ -110,7 +119,7 @@ async fn offer(
     if id == state.cluster_id {
         return Err("a cluster cannot follow itself: name a node of the other one".to_owned());
     }
-    if state.lead.partners().any(|it| it.id != id && is_older(node, it)) {
+    if state.lead.partners().any(|it| it.id != id && is_older(following, it)) {
         return Err("its present follower runs an older Quorate: upgrade that first".to_owned());
     }
     let server =
@@ -135,11 +144,6 @@ async fn offer(
         version: server.version,
         document: state.document_copy(),
     })))
-}
-
-/// Whether a cluster answers as release 0.3.0 does.
-pub fn is_older(node: &Node, other: &Partner) -> bool {
-    node.following.remote_status(other).is_some_and(|(remote, _)| remote.mirror.is_none())
 }
 
 /// A follower that asks for data, and what its own record says.

@@ -8,7 +8,6 @@ use quorate_core::status::NodeStatus;
 
 use super::Following;
 use super::call::MirrorStatus;
-use crate::node::Node;
 
 impl Following {
     /// In a follower: the positions of the leader's consumers.
@@ -62,8 +61,8 @@ pub(super) fn add_progress(state: &State, nodes: &[NodeStatus], status: &mut Mir
 }
 
 /// On the leader's writer: why its consumers could not continue in this follower.
-pub(super) fn obstacles(node: &Node, state: &State, follower: &Partner) -> Vec<String> {
-    let theirs = node.following.remote_status(follower).and_then(|(remote, _)| remote.mirror);
+pub(super) fn obstacles(following: &Following, state: &State, follower: &Partner) -> Vec<String> {
+    let theirs = following.remote_status(follower).and_then(|(remote, _)| remote.mirror);
     let streams: BTreeMap<_, _> = state.streams.values().map(|it| (it.slot(), &it.name)).collect();
     let specs = state.document().slots.clone();
     let obstacle = |name: &String| {

@@ -7,12 +7,11 @@ use quorate_link::clock;
 
 use super::knowledge::heard;
 use super::limits::ANSWER_FRESH;
-use super::{Following, documents};
-use crate::node::Node;
+use super::{Following, older_releases};
 
 impl Following {
     /// The relation to the other side, and a leader's to its further followers. `None`: there is none.
-    pub fn status(&self, node: &Node, state: &State) -> Option<FollowStatus> {
+    pub fn status(&self, state: &State) -> Option<FollowStatus> {
         let lead = &state.lead;
         let (other, gateways) = match (&lead.superseded_by, &lead.other, &lead.untold) {
             (Some(claim), ..) => (format!("cluster {}", claim.cluster), claim.gateways.clone()),
@@ -28,7 +27,7 @@ impl Following {
         let further = further.collect();
         let mut status = self.relation(state, lead.partner());
         if !lead.leads() {
-            self.add_own_side(state, &heard(node), &mut status);
+            self.add_own_side(state, &heard(&self.node), &mut status);
         }
         Some(FollowStatus {
             other,
@@ -55,7 +54,7 @@ impl Following {
         // Between two clusters that mirror, a difference passes or is an override.
         let mirrors = remote.mirror.as_ref().is_some_and(|it| it.digest.is_some())
             && (lead.leads() || lead.mirror.is_some());
-        let differing = (!mirrors).then(|| documents::differing(state, &remote.document));
+        let differing = (!mirrors).then(|| older_releases::differing(state, &remote.document));
         let theirs = remote.mirror.unwrap_or_default();
         FollowStatus {
             other_stance: Some(remote.stance),

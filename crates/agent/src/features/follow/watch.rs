@@ -16,37 +16,36 @@ use super::call::{Ask, MirrorStatus, RemoteStatus, Reply, WriterEnd, call, excha
 use super::knowledge::heard;
 use super::limits::{ANSWER_FRESH, ANSWER_WAIT, LOOK_EVERY, SERVER_LOOK_EVERY};
 use super::login::Login;
-use super::{documents, foreign, mirror, slots};
-use crate::node::Node;
+use super::{Following, foreign, mirror, older_releases, slots};
 
 /// An open stream to the other cluster, and its address.
 type Connection = (LinkStream, String);
 
 /// Runs until the process ends.
-pub(super) async fn run(node: Arc<Node>) {
+pub(super) async fn run(following: Arc<Following>) {
     let secrets = |state: &State| -> BTreeMap<String, Secret> {
         state.lead.partners().map(|it| (it.id.clone(), it.secret.clone())).collect()
     };
     loop {
-        let state = node.parts.consensus.state();
+        let state = following.node.parts.consensus.state();
         let (partners, other) = (secrets(&state), state.lead.other.clone());
         {
-            let mut known = node.following.lock();
+            let mut known = following.lock();
             known.remotes.retain(|id, _| partners.contains_key(id));
             known.unreachable.retain(|id, _| partners.contains_key(id));
         }
         let mut looks = JoinSet::new();
         for id in partners.keys().cloned() {
-            looks.spawn(watch_cluster(Arc::clone(&node), id));
+            looks.spawn(watch_cluster(Arc::clone(&following), id));
         }
         if let Some(source @ Source::Server { .. }) = other.clone() {
-            looks.spawn(watch_server(Arc::clone(&node), source));
+            looks.spawn(watch_server(Arc::clone(&following), source));
         }
         let has_changed = |now: &State| {
             secrets(now) != partners || partners.is_empty() && now.lead.other != other
         };
         tokio::select! {
-            () = node.state_is(has_changed) => {}
+            () = following.node.state_is(has_changed) => {}
             Some(Err(ended)) = looks.join_next() => if let Ok(panic) = ended.try_into_panic() {
                 std::panic::resume_unwind(panic);
             },
@@ -54,48 +53,50 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-async fn watch_cluster(node: Arc<Node>, id: String) {
+async fn watch_cluster(following: Arc<Following>, id: String) {
     let mut connection = None;
     loop {
-        let state = node.parts.consensus.state();
+        let state = following.node.parts.consensus.state();
         if let Some(partner) = state.lead.partner_named(&id) {
             let looked =
-                Box::pin(exchange_statuses(&node, &state, partner, connection.take())).await;
-            node.following.lock().reached(&id, looked.as_ref().err().cloned());
+                Box::pin(exchange_statuses(&following, &state, partner, connection.take())).await;
+            following.lock().reached(&id, looked.as_ref().err().cloned());
             connection = looked.ok().flatten();
         }
         sleep(LOOK_EVERY).await;
     }
 }
 
-async fn watch_server(node: Arc<Node>, source: Source) {
+async fn watch_server(following: Arc<Following>, source: Source) {
     loop {
-        let looked = Box::pin(look_at_server(&node, &node.parts.consensus.state(), &source)).await;
-        node.following.lock().reached("", looked.err().map(CallError::Unreachable));
+        let looked =
+            Box::pin(look_at_server(&following, &following.node.parts.consensus.state(), &source))
+                .await;
+        following.lock().reached("", looked.err().map(CallError::Unreachable));
         sleep(SERVER_LOOK_EVERY).await;
     }
 }
 
 /// Returns the stream, unless another node may know more.
 async fn exchange_statuses(
-    node: &Node,
+    following: &Following,
     state: &State,
     partner: &Partner,
     connection: Option<Connection>,
 ) -> Result<Option<Connection>, CallError> {
     let asked = clock::now();
-    let ask = Ask::Look(Box::new(own_status(node, partner)));
+    let ask = Ask::Look(Box::new(own_status(following, partner)));
     let (reply, connection) = match connection {
         Some((mut stream, address)) => {
             (exchange(&mut stream, partner, ask).await?, (stream, address))
         }
-        None => ask_all(node, partner, ask)
+        None => ask_all(following, partner, ask)
             .await
-            .inspect_err(|_| drop(node.following.lock().remotes.remove(&partner.id)))?,
+            .inspect_err(|_| drop(following.lock().remotes.remove(&partner.id)))?,
     };
     let Reply::Status(theirs) = reply else { return Err(unexpected()) };
     let stays = {
-        let mut known = node.following.lock();
+        let mut known = following.lock();
         let is_source = state.lead.partner().is_some_and(|it| it.id == partner.id)
             && theirs.number >= state.lead.number
             && theirs.system_id.is_none_or(|id| Some(id) == state.system_id);
@@ -115,7 +116,7 @@ async fn exchange_statuses(
             || known.served.max(known.led).is_some_and(|at| asked.since(at) < ANSWER_FRESH)
                 && theirs.places.is_some()
     };
-    record_remote_status(node, partner, &theirs).await;
+    record_remote_status(following, partner, &theirs).await;
     Ok(stays.then_some(connection))
 }
 
@@ -123,8 +124,9 @@ async fn exchange_statuses(
 ///
 /// # Errors
 /// [`CallError::UnknownCaller`], or why no node answers.
-pub async fn look_now(node: &Node, partner: &Partner) -> Result<RemoteStatus, CallError> {
-    match ask_all(node, partner, Ask::Look(Box::new(own_status(node, partner)))).await?.0 {
+pub async fn look_now(following: &Following, partner: &Partner) -> Result<RemoteStatus, CallError> {
+    match ask_all(following, partner, Ask::Look(Box::new(own_status(following, partner)))).await?.0
+    {
         Reply::Status(theirs) => Ok(*theirs),
         _ => Err(unexpected()),
     }
@@ -136,13 +138,13 @@ fn is_informed(remote: &RemoteStatus) -> bool {
 
 /// Asks all nodes at once, because each lost host would cost a timeout.
 async fn ask_all(
-    node: &Node,
+    following: &Following,
     partner: &Partner,
     ask: Ask,
 ) -> Result<(Reply, Connection), CallError> {
     let mut calls = JoinSet::new();
     for link in &partner.places.links {
-        let address = node.following.route(link);
+        let address = following.route(link);
         let partner = partner.clone();
         let ask = ask.clone();
         calls.spawn(async move {
@@ -167,7 +169,8 @@ async fn ask_all(
 }
 
 /// This cluster as this node describes it to another one.
-pub(super) fn own_status(node: &Node, to: &Partner) -> RemoteStatus {
+pub(super) fn own_status(following: &Following, to: &Partner) -> RemoteStatus {
+    let node = &following.node;
     let state = node.parts.consensus.state();
     let nodes = heard(node);
     let is_leased = node.with_view(|view| observed::writer_word(view).is_some_and(|w| w.leased));
@@ -186,8 +189,8 @@ pub(super) fn own_status(node: &Node, to: &Partner) -> RemoteStatus {
         places: node.parts.consensus.status().leader.map(|_| state.places()),
         writer,
         needs: servers.filter(|server| server.reads).map(|server| server.flushed).min(),
-        lag_ms: node.following.best_lag_ms(&state, &nodes),
-        document: documents::hashes(&state),
+        lag_ms: following.best_lag_ms(&state, &nodes),
+        document: older_releases::hashes(&state),
         system_id: state.system_id,
         mirror: Some(mirror_status(&state, &nodes, to)),
     }
@@ -208,9 +211,14 @@ fn mirror_status(state: &State, nodes: &[NodeStatus], to: &Partner) -> MirrorSta
 }
 
 /// Records what is new in the other cluster's status. The next exchange repeats a failed proposal.
-pub(super) async fn record_remote_status(node: &Node, partner: &Partner, theirs: &RemoteStatus) {
+pub(super) async fn record_remote_status(
+    following: &Following,
+    partner: &Partner,
+    theirs: &RemoteStatus,
+) {
+    let node = &following.node;
     if let Some(claim) = &theirs.claim {
-        yield_to_claim(node, claim).await;
+        yield_to_claim(following, claim).await;
     }
     let state = node.parts.consensus.state();
     let moved = theirs.places.clone().filter(|places| *places != partner.places);
@@ -225,18 +233,22 @@ pub(super) async fn record_remote_status(node: &Node, partner: &Partner, theirs:
 }
 
 /// Acts on another cluster's claim. If this cluster leads, the new term fences its writer.
-pub(super) async fn yield_to_claim(node: &Node, claim: &Claim) {
-    if node.parts.consensus.state().yields_to(claim) {
-        node.following.lock().claim = Some(claim.clone());
+pub(super) async fn yield_to_claim(following: &Following, claim: &Claim) {
+    if following.node.parts.consensus.state().yields_to(claim) {
+        following.lock().claim = Some(claim.clone());
         let change = LeadChange::Yield { claim: claim.clone() };
-        let _ = timeout(ANSWER_WAIT / 2, node.propose(change.into())).await;
+        let _ = timeout(ANSWER_WAIT / 2, following.node.propose(change.into())).await;
     }
 }
 
-async fn look_at_server(node: &Node, state: &State, source: &Source) -> Result<(), String> {
+async fn look_at_server(
+    following: &Following,
+    state: &State,
+    source: &Source,
+) -> Result<(), String> {
     let asked = clock::now();
     let found = foreign::best(&Login::of(source)?, state.system_id).await?;
-    let mut known = node.following.lock();
+    let mut known = following.lock();
     known.served = Some(clock::now());
     if !found.is_standby {
         known.see_timeline(Some(found.timeline));

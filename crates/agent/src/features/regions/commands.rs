@@ -7,14 +7,14 @@ use quorate_api::regions::{
     RegionCreateRequest, RegionSchemasCheckRequest, RegionSchemasChecked, RegionSchemasRequest,
 };
 use quorate_core::combinations::Operation;
-use quorate_core::compatibility::WHOLE_SCHEMAS_FORMAT;
 use quorate_core::document::Document;
 use quorate_core::region::{
     COMMIT_TIMESTAMPS, RegionReport, RegionStage, RegionsSpec, TableRule, check_kept,
 };
 use quorate_regions::{Admin, Error, Home, Invitation, Keep, Offer, ParkedRow, Region, Token};
 
-use super::{change_document, gateways, home, older_node};
+use super::older_releases::check_upgraded;
+use super::{Regions, change_document, gateways, home};
 use crate::node::Node;
 
 /// Makes the cluster a region. Returns whether its servers must restart.
@@ -103,9 +103,9 @@ pub async fn join(node: &Node, name: &str, address: &str, token: &str) -> Result
 ///
 /// # Errors
 /// When the cluster is no region, or this node is not its writer.
-pub async fn report(node: &Node) -> Result<RegionReport, Error> {
-    let home = region(node)?;
-    let Some(region) = node.regions.lock().clone() else {
+pub async fn report(regions: &Regions) -> Result<RegionReport, Error> {
+    let home = region(&regions.node)?;
+    let Some(region) = regions.lock().clone() else {
         return Ok(RegionReport {
             name: home.region,
             database: home.database,
@@ -161,28 +161,19 @@ pub async fn check_schemas(
 ///
 /// # Errors
 /// All obstacles, each with its remedy.
-pub async fn add_schemas(node: &Node, request: &RegionSchemasRequest) -> Result<u64, Error> {
-    check_upgraded(node)?;
-    running(node)?.add_schemas(request).await
+pub async fn add_schemas(regions: &Regions, request: &RegionSchemasRequest) -> Result<u64, Error> {
+    check_upgraded(&regions.node)?;
+    running(regions)?.add_schemas(request).await
 }
 
 /// The region's work on this writer.
 ///
 /// # Errors
 /// When the cluster is no region, or this node is not its writer.
-pub fn running(node: &Node) -> Result<Arc<Region>, Error> {
-    region(node)?;
-    let running = node.regions.lock().clone();
+pub fn running(regions: &Regions) -> Result<Arc<Region>, Error> {
+    region(&regions.node)?;
+    let running = regions.lock().clone();
     running.filter(|it| it.report().stage != RegionStage::Starting).ok_or(Error::NoWriter)
-}
-
-/// An older node would apply no schema changes as the writer.
-fn check_upgraded(node: &Node) -> Result<(), Error> {
-    older_node(node, WHOLE_SCHEMAS_FORMAT).map_or(Ok(()), |name| {
-        Err(Error::Refused(format!(
-            "node {name} is down, or runs a Quorate that cannot exchange whole schemas: start or upgrade it"
-        )))
-    })
 }
 
 /// Decides an open conflict.
@@ -198,13 +189,13 @@ pub async fn resolve(node: &Node, id: i64, keep: Keep) -> Result<(), Error> {
 /// # Errors
 /// The reason and a remedy.
 pub async fn parked(
-    node: &Node,
+    regions: &Regions,
     table: Option<&str>,
     retry: bool,
 ) -> Result<Vec<ParkedRow>, Error> {
-    let admin = admin(node).await?;
+    let admin = admin(&regions.node).await?;
     if retry {
-        Box::pin(running(node)?.retry_parked()).await?;
+        Box::pin(running(regions)?.retry_parked()).await?;
     }
     admin.parked(table).await
 }

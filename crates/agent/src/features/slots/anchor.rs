@@ -3,6 +3,7 @@
 //! The writer saves the record (`writer`), standbys follow it with their anchors (`standby`), and a
 //! winner copies the consumers' slots (`winner`).
 
+mod older_releases;
 mod standby;
 pub(crate) mod winner;
 mod writer;
@@ -24,10 +25,9 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 pub(crate) use writer::before_switchover;
 
-use super::lock;
+use super::{Slots, lock};
 use crate::database::Database;
-use crate::node::Node;
-use crate::run::perform::writer_target;
+use crate::features::follow::writer_target;
 use crate::shared::causes::describe;
 
 /// How often the writer saves, and a standby follows. After a failover, consumers receive the changes
@@ -122,7 +122,8 @@ pub(super) fn carried_names(state: &State) -> BTreeSet<String> {
 }
 
 /// Runs until the process ends.
-pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
+pub(super) async fn run(slots: Arc<Slots>, database: Arc<Database>) {
+    let node = &slots.node;
     let mut standby = standby::Standby::default();
     let mut session = None;
     loop {
@@ -136,8 +137,8 @@ pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
                 None => Session::local(&database.admin).await?,
             };
             match server {
-                Server::Standby => standby.follow(&node, &database, &local).await?,
-                _ => writer::save_own(&node, &database, &local).await?,
+                Server::Standby => standby.follow(&slots, &database, &local).await?,
+                _ => writer::save_own(&slots, &database, &local).await?,
             }
             Ok::<_, Error>(local)
         };
@@ -161,7 +162,7 @@ pub(super) async fn run(node: Arc<Node>, database: Arc<Database>) {
         }
         session = done.and_then(Result::ok);
         if !is_used || matches!(server, Server::Writer(_)) {
-            node.anchor.forget();
+            slots.anchor.forget();
         }
         next.await;
     }
@@ -187,12 +188,12 @@ async fn only_while<T>(holds: impl Fn() -> bool, work: impl Future<Output = T>) 
 }
 
 /// Logs in to the writer's server, or to that of the cluster that leads. Ends the last such session.
-async fn reach_writer(node: &Node, database: &Database, state: &State) -> Result<Session, Error> {
-    let writer = state.authority.writer.unwrap_or(node.parts.me);
+async fn reach_writer(slots: &Slots, database: &Database, state: &State) -> Result<Session, Error> {
+    let writer = state.authority.writer.unwrap_or(slots.node.parts.me);
     let relay = &database.relays.anchor;
-    relay.set_target(Some(writer_target(node, (writer, state.authority.term))));
+    relay.set_target(Some(writer_target(&slots.following, (writer, state.authority.term))));
     let login = Session::remote(relay.path().parent().unwrap_or(relay.path()));
-    let after = node.slowness().stretch(CONNECT_WAIT);
+    let after = slots.node.slowness().stretch(CONNECT_WAIT);
     let late = Error::Timeout { what: "the login to the writer", after };
     timeout(after, Box::pin(login)).await.unwrap_or(Err(late))
 }

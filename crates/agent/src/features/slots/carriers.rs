@@ -12,6 +12,7 @@ use quorate_core::status::NodeStatus;
 use quorate_core::upstream::feeds;
 use quorate_link::clock;
 
+use super::Slots;
 use super::anchor::carried_names;
 use crate::node::Node;
 
@@ -21,11 +22,11 @@ const HEARD_MAX: Duration = Duration::from_secs(3);
 const UNPROTECTED_GRACE: Duration = Duration::from_secs(10);
 
 /// The writer's adopted slots, and the nodes that carry them.
-pub fn carriers(node: &Node, document: &Document) -> BTreeMap<String, Carriers> {
-    let state = node.parts.consensus.state();
-    let summary = super::writer_slots(node, &state).unwrap_or_default();
+pub fn carriers(slots: &Slots, document: &Document) -> BTreeMap<String, Carriers> {
+    let state = slots.node.parts.consensus.state();
+    let summary = super::writer_slots(slots, &state).unwrap_or_default();
     let mut all: BTreeMap<String, Carriers> = BTreeMap::new();
-    for status in heard(node).filter(|it| feeds(it, state.authority.term)) {
+    for status in heard(&slots.node).filter(|it| feeds(it, state.authority.term)) {
         for (slot, carried) in status.carries {
             if document.slots.contains_key(&slot) {
                 let of = all.entry(slot.clone()).or_default();
@@ -52,9 +53,10 @@ pub(super) struct Unprotected(BTreeMap<String, Moment>);
 
 impl Unprotected {
     /// Checks again, and returns the findings.
-    pub(super) fn look(&mut self, node: &Node, state: &State) -> Vec<Finding> {
+    pub(super) fn look(&mut self, slots: &Slots, state: &State) -> Vec<Finding> {
+        let node = &slots.node;
         let (document, now) = (state.document(), clock::now());
-        let carriers = carriers(node, &document);
+        let carriers = carriers(slots, &document);
         let mut others = state.data_nodes().filter(|it| *it != node.parts.me);
         let can_move =
             node.serves(state).is_some() && others.any(|it| document.node(it).may_write());
@@ -75,7 +77,7 @@ impl Unprotected {
                     it.nodes.iter().find(|(it, _)| document.node(**it).may_write())?;
                 Some(format!("on {node}, the slot is {}", carried.words(it.consumer)))
             });
-            let why = node.anchor.why_left_out(name).or(reported);
+            let why = slots.anchor.why_left_out(name).or(reported);
             let why = why.as_deref().unwrap_or("none follows the writer");
             let text = format!("no standby could continue {what} after a failover: {why}");
             let remedy = format!(

@@ -15,17 +15,17 @@ use quorate_core::status::Doing;
 use quorate_core::{NodeId, TimelineId};
 use quorate_link::clock;
 
+use super::Slots;
 use crate::database::Database;
 use crate::features::slots::delayed_copy::Way;
-use crate::features::slots::record;
 use crate::node::Node;
 use crate::shared::limits::ARCHIVE_EVERY;
 
 const MEGABYTE: u64 = 1024 * 1024;
 
 /// Runs until the process ends.
-pub(crate) async fn run(node: Arc<Node>) {
-    let Some(database) = node.parts.database.clone() else { return };
+pub(crate) async fn run(slots: Arc<Slots>) {
+    let Some(database) = slots.node.parts.database.clone() else { return };
     let mut keeper = Keeper::new(u64::from(database.config.kept_log()) * MEGABYTE);
     let mut released = false;
     let mut archive_seen = None;
@@ -42,7 +42,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         if std::mem::replace(&mut written, writes) != writes {
             archive_seen = None;
         }
-        let authority = &node.parts.consensus.state().authority;
+        let authority = &slots.node.parts.consensus.state().authority;
         // Positions in one major version's WAL mean nothing in the other's.
         if authority.is_switching_version() && authority.phase != Phase::Serving {
             continue;
@@ -50,13 +50,13 @@ pub(crate) async fn run(node: Arc<Node>) {
         if std::mem::replace(&mut version, authority.version) != authority.version {
             keeper = Keeper::new(u64::from(database.config.kept_log()) * MEGABYTE);
         }
-        way.lead(&node, &database);
+        way.lead(&slots, &database);
         if std::mem::take(&mut released) {
             // The server has its new settings by now, so that a checkpoint removes WAL.
             let database = Arc::clone(&database);
             tokio::spawn(async move { database.admin.checkpoint().await });
         }
-        released = keep(&node, &database, &mut keeper).await;
+        released = keep(&slots, &database, &mut keeper).await;
         let now = clock::now();
         if archive_seen.is_none_or(|at| now.since(at) >= ARCHIVE_EVERY) {
             archive_seen = Some(now);
@@ -89,19 +89,20 @@ async fn archive_skipped(database: &Database, timeline: TimelineId) {
 
 /// Keeps as much WAL as copies need. Returns whether that is less than before, so that a checkpoint
 /// can remove WAL.
-async fn keep(node: &Node, database: &Arc<Database>, keeper: &mut Keeper) -> bool {
-    let (Some(server), Some(disk)) = (database.status(), node.slots.disk()) else { return false };
+async fn keep(slots: &Slots, database: &Arc<Database>, keeper: &mut Keeper) -> bool {
+    let node = &slots.node;
+    let (Some(server), Some(disk)) = (database.status(), slots.disk()) else { return false };
     let state = node.parts.consensus.state();
     let (bounds, given_up) = keeper.see(&KeepView {
         end: server.flushed,
-        copies: &copies(node, &state),
+        copies: &copies(slots, &state),
         archive: archived(node, &state),
         disk: &disk,
         spec: &state.document().disk,
     });
     let shared = Arc::clone(database);
     // Vacuum can invalidate an anchor at any moment, and a new one needs the same WAL.
-    let for_slots = node.anchor.needs_wal_from().filter(|_| disk.level != DiskLevel::Full);
+    let for_slots = slots.anchor.needs_wal_from().filter(|_| disk.level != DiskLevel::Full);
     let margin = if bounds.checkpoint.is_some() { LOG_KEPT_SHORT } else { LOG_KEPT_AHEAD };
     let for_slots =
         for_slots.map(|from| server.flushed.bytes_since(from).next_multiple_of(margin) + margin);
@@ -126,7 +127,7 @@ async fn keep(node: &Node, database: &Arc<Database>, keeper: &mut Keeper) -> boo
             continue;
         }
         tracing::warn!(rule = because.rule, "{}", because.sentence);
-        record(node, Change::Note { kind: "log-given-up".to_owned(), because }).await;
+        node.record(Change::Note { kind: "log-given-up".to_owned(), because }).await;
     }
     released
 }
@@ -156,18 +157,18 @@ fn spare(
 }
 
 /// Where the WAL of every other copy ends.
-fn copies(node: &Node, state: &State) -> BTreeMap<NodeId, CopyEnd> {
+fn copies(slots: &Slots, state: &State) -> BTreeMap<NodeId, CopyEnd> {
     let end = |of: NodeId| {
-        let status = node.parts.health.status_of(of)?;
+        let status = slots.node.parts.health.status_of(of)?;
         if status.doing == Doing::Cloning {
             return Some(CopyEnd::Copied);
         }
         let flushed = status.server?.flushed;
         (flushed.0 > 0).then_some(CopyEnd::At(flushed))
     };
-    let others = state.data_nodes().filter(|of| *of != node.parts.me);
+    let others = state.data_nodes().filter(|of| *of != slots.node.parts.me);
     let followers = state.lead.partners().filter(|_| state.lead.leads()).map(|follower| {
-        let remote = node.following.remote_status(follower).map(|(remote, _)| remote);
+        let remote = slots.following.remote_status(follower).map(|(remote, _)| remote);
         let remote = remote.filter(|it| it.system_id.is_none_or(|id| Some(id) == state.system_id));
         let needs = remote.and_then(|it| it.needs);
         (follower.standby_name(), needs.map_or(CopyEnd::Unheard, CopyEnd::At))

@@ -10,7 +10,7 @@ use quorate_core::Moment;
 use quorate_core::because::list;
 use quorate_link::clock;
 
-use crate::node::Node;
+use super::Host;
 use crate::shared::limits::{ALTERED_BYTES_MAX, ALTERED_EVERY, ALTERED_MAX};
 
 /// The file in which PostgreSQL keeps them.
@@ -21,19 +21,19 @@ const FILE: &str = "postgresql.auto.conf";
 pub(crate) struct Looked(Option<Moment>);
 
 /// Reads them if [`ALTERED_EVERY`] has passed, and logs changes.
-pub(crate) fn look(node: &Arc<Node>, looked: &mut Looked) {
+pub(crate) fn look(host: &Arc<Host>, looked: &mut Looked) {
     let now = clock::now();
-    let Some(database) = node.parts.database.clone() else { return };
+    let Some(database) = host.node.parts.database.clone() else { return };
     if looked.0.is_some_and(|at| now.since(at) < ALTERED_EVERY) {
         return;
     }
     looked.0 = Some(now);
-    let node = Arc::clone(node);
+    let host = Arc::clone(host);
     tokio::task::spawn_blocking(move || {
         // The file is missing while the data directory is being created.
         let names = read(&database.options.data_dir.join(FILE)).ok();
         let found = names.clone().unwrap_or_default();
-        if node.vitals.set_altered(names) && !found.is_empty() {
+        if host.set_altered(names) && !found.is_empty() {
             tracing::warn!(
                 "ALTER SYSTEM has set {} on this node only: use the cluster document instead",
                 list(found)

@@ -46,7 +46,7 @@ impl Run {
         look: impl Fn(&RegionSummary) -> Result<T, String>,
     ) -> Result<T, Stop> {
         loop {
-            match look(&self.node.status().region.unwrap_or_default()) {
+            match look(&self.agent.status().region.unwrap_or_default()) {
                 Ok(found) => return Ok(found),
                 Err(why) if Instant::now() > deadline => {
                     return Err(Stop::Trouble(format!("timed out: {why}")));

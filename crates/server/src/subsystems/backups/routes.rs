@@ -46,7 +46,7 @@ async fn list(api: Api, (): ()) -> Reply<Backups> {
     if api.node.parts.database.is_none() {
         return send::<Backups>(&api, writer_name(&api)?, &()).await;
     }
-    backup::report(&api.node).await.map_err(refused)
+    backup::report(&api.agent.backups).await.map_err(refused)
 }
 
 async fn begin(api: Api, ask: BackupRequest) -> Reply<TakeBackup> {
@@ -61,7 +61,7 @@ async fn begin(api: Api, ask: BackupRequest) -> Reply<TakeBackup> {
         return reply;
     }
     let kind = if ask.full { Kind::Full } else { Kind::Incremental };
-    backup::begin(&api.node, kind).map_err(refused)
+    backup::begin(&api.agent.backups, kind).map_err(refused)
 }
 
 /// The progress of a node's current or last backup.
@@ -70,13 +70,13 @@ async fn progress(api: Api, ask: NodeQuery) -> Reply<BackupProgress> {
     if let Some(reply) = forward::<BackupProgress>(&api, ask.node, &ask).await {
         return reply;
     }
-    let progress = api.node.backups.progress();
+    let progress = api.agent.backups.progress();
     progress.ok_or_else(|| refused(format!("{me} has taken no backup since it started")))
 }
 
 async fn flush(api: Api, (): ()) -> Reply<FlushArchive> {
     let work = |_| async {
-        let archived = backup::flush(&api.node).await.map_err(refused)?;
+        let archived = backup::flush(&api.agent.backups).await.map_err(refused)?;
         Ok(Flushed { node: api.node.parts.me, archived })
     };
     on_writer::<FlushArchive, _>(&api, &(), work).await
@@ -88,21 +88,23 @@ async fn keep(api: Api, ask: BackupKeepRequest) -> Reply<KeepBackup> {
     }
     let BackupKeepRequest { backup, because, until } = ask;
     let kept = because.map(|because| Kept { because, since: wall_millis(), until });
-    backup::keep(&api.node, backup, kept).await.map_err(refused)?;
+    backup::keep(&api.agent.backups, backup, kept).await.map_err(refused)?;
     Ok(BackupNamed { backup })
 }
 
 async fn point(api: Api, ask: RestorePointRequest) -> Reply<CreateRestorePoint> {
     let work = |_| async {
-        let position = backup::restore_point(&api.node, &ask.name).await.map_err(refused)?;
+        let position =
+            backup::restore_point(&api.agent.backups, &ask.name).await.map_err(refused)?;
         Ok(NewRestorePoint { name: ask.name.clone(), position })
     };
     on_writer::<CreateRestorePoint, _>(&api, &ask, work).await
 }
 
 async fn expire(api: Api, ask: ExpireRequest) -> Reply<ExpireBackups> {
-    let work =
-        |_| async { backup::expire_for_operator(&api.node, ask.dry_run).await.map_err(refused) };
+    let work = |_| async {
+        backup::expire_for_operator(&api.agent.backups, ask.dry_run).await.map_err(refused)
+    };
     on_writer::<ExpireBackups, _>(&api, &ask, work).await
 }
 

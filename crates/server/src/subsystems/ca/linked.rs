@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use futures_util::future::select_ok;
-use quorate_agent::Node;
+use quorate_agent::{Agent, Node};
 use quorate_core::state::{CaChange, Change, LinkedCluster, Pins};
 use quorate_link::LinkStream;
 use quorate_link::remote::{self, Limits, Remote};
@@ -35,14 +35,14 @@ pub(super) enum Call {
 }
 
 /// Returns once the other cluster has recorded these CAs.
-pub(super) async fn announce(node: &Node, to: LinkedCluster<'_>, pins: Pins) -> Result<()> {
-    call(node, to, &Call::Announce { cluster: node.parts.links.cluster_id(), pins }).await
+pub(super) async fn announce(agent: &Agent, to: LinkedCluster<'_>, pins: Pins) -> Result<()> {
+    call(agent, to, &Call::Announce { cluster: agent.node.parts.links.cluster_id(), pins }).await
 }
 
-pub(super) async fn serve(node: &Node, call: Call, mut stream: LinkStream) {
+pub(super) async fn serve(agent: &Agent, call: Call, mut stream: LinkStream) {
     let answer = match call {
-        Call::Announce { cluster, pins } => learn(node, cluster, pins).await.map(|()| None),
-        Call::Pins => confirmed_pins(node).await.map(Some),
+        Call::Announce { cluster, pins } => learn(agent, cluster, pins).await.map(|()| None),
+        Call::Pins => confirmed_pins(&agent.node).await.map(Some),
     };
     let answer = answer.map_err(|error| format!("{error:#}"));
     let _caller_repeats = remote::send(&mut stream, &answer, LIMITS).await;
@@ -52,13 +52,14 @@ async fn confirmed_pins(node: &Node) -> Result<Pins> {
     own::pins(&*node.parts.consensus.read().await?)
 }
 
-async fn learn(node: &Node, cluster: String, pins: Pins) -> Result<()> {
+async fn learn(agent: &Agent, cluster: String, pins: Pins) -> Result<()> {
+    let node = &agent.node;
     let state = node.parts.consensus.read().await?;
     let Some(known) = state.linked_clusters().find(|it| it.id == cluster) else { return Ok(()) };
     let change = Change::from(CaChange::Pin { cluster, expect: known.pins, pins });
     node.check_readers(&change).map_err(|why| anyhow!(why))?;
     // Also without news, so that a rotation does not begin if this direction is closed.
-    let proven: Pins = call(node, known, &Call::Pins).await.context("it cannot call back")?;
+    let proven: Pins = call(agent, known, &Call::Pins).await.context("it cannot call back")?;
     ensure!(proven == pins, "the CAs have changed meanwhile");
     if known.pins != pins {
         node.commit(change).await.map_err(|why| anyhow!(why))?;
@@ -67,11 +68,11 @@ async fn learn(node: &Node, cluster: String, pins: Pins) -> Result<()> {
 }
 
 /// Asks all nodes at once, because each lost host would cost a timeout.
-async fn call<T: DeserializeOwned>(node: &Node, to: LinkedCluster<'_>, call: &Call) -> Result<T> {
+async fn call<T: DeserializeOwned>(agent: &Agent, to: LinkedCluster<'_>, call: &Call) -> Result<T> {
     ensure!(!to.links.is_empty(), "its addresses are unknown");
     let mut calls = Vec::new();
     for link in to.links {
-        let link = node.following.route(link);
+        let link = agent.following.route(link);
         calls.push(Box::pin(async move {
             let remote = Remote { link: &link, pins: to.pins };
             let (answer, _): (Result<T, String>, _) = remote::call(remote, call, LIMITS).await?;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use quorate_agent::Node;
+use quorate_agent::Agent;
 use quorate_api::link::{NodeTrust, TrustReport};
 use quorate_core::NodeId;
 use quorate_core::state::{CertificateAuthority, Pins, State};
@@ -29,15 +29,15 @@ const IDLE_LOOK_EVERY: Duration = Duration::from_secs(2);
 const REPORT_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) struct OwnTrust {
-    pub node: Arc<Node>,
+    pub agent: Arc<Agent>,
     dir: PathBuf,
     problem: watch::Sender<Option<String>>,
 }
 
 impl OwnTrust {
-    pub(super) fn new(node: &Arc<Node>, config: &Config) -> Self {
+    pub(super) fn new(agent: &Arc<Agent>, config: &Config) -> Self {
         let dir = config.identity_dir();
-        Self { node: Arc::clone(node), dir, problem: watch::Sender::default() }
+        Self { agent: Arc::clone(agent), dir, problem: watch::Sender::default() }
     }
 
     pub(super) async fn run(self: Arc<Self>) {
@@ -49,13 +49,13 @@ impl OwnTrust {
                 tracing::error!(%error, "cannot renew the node's certificate for other nodes");
             }
             Box::pin(self.confirm_streams()).await;
-            self.node.parts.health.idle.pause(LOOK_EVERY, IDLE_LOOK_EVERY).await;
+            self.agent.node.parts.health.idle.pause(LOOK_EVERY, IDLE_LOOK_EVERY).await;
         }
     }
 
     pub(super) fn report(&self) -> TrustReport {
-        let links = &self.node.parts.links;
-        let state = self.node.parts.consensus.state();
+        let links = &self.agent.node.parts.links;
+        let state = self.agent.node.parts.consensus.state();
         TrustReport {
             fingerprints: fingerprints(links.pins()),
             problem: self.problem.borrow().clone(),
@@ -65,17 +65,18 @@ impl OwnTrust {
     }
 
     pub(super) async fn report_of(&self, name: NodeId) -> Result<TrustReport> {
-        if name == self.node.parts.me {
+        if name == self.agent.node.parts.me {
             return Ok(self.report());
         }
-        let asked = timeout(REPORT_WAIT, Box::pin(ask_node::<NodeTrust>(&self.node, name, &())));
+        let asked =
+            timeout(REPORT_WAIT, Box::pin(ask_node::<NodeTrust>(&self.agent.node, name, &())));
         asked.await.ok().context("it is silent")??.map_err(|problem| anyhow!(problem.1))
     }
 
     async fn update(&self) -> Result<()> {
-        let parts = &self.node.parts;
+        let parts = &self.agent.node.parts;
         let own = parts.links.identity();
-        self.node.vitals.set_certificate(unix_millis(own.expires_at()));
+        self.agent.vitals.set_certificate(unix_millis(own.expires_at()));
         let state = parts.consensus.state();
         if state.cluster_id.is_empty() {
             return Ok(());
@@ -100,7 +101,7 @@ impl OwnTrust {
     }
 
     fn issue(&self, state: &State, ca: &CertificateAuthority) -> Result<Identity> {
-        let me = self.node.parts.me;
+        let me = self.agent.node.parts.me;
         ensure!(state.nodes.contains_key(&me), "this node is no longer in the cluster");
         Ok(Identity::issued_by(&authority(ca)?, me)?)
     }
@@ -109,12 +110,12 @@ impl OwnTrust {
     async fn install(&self, identity: Identity) -> Result<()> {
         let dir = self.dir.clone();
         let saved = spawn_blocking(move || identity.save(&dir).map(|()| identity)).await??;
-        Ok(self.node.parts.links.set_identity(&saved)?)
+        Ok(self.agent.node.parts.links.set_identity(&saved)?)
     }
 
     /// After a rotation, ends the streams that no member confirms as its own.
     async fn confirm_streams(&self) {
-        let parts = &self.node.parts;
+        let parts = &self.agent.node.parts;
         let state = parts.consensus.state();
         if state.ca_rotation.is_unused() || parts.links.pins().second.is_some() {
             return;

@@ -12,7 +12,7 @@ use crate::context::{Reply, propose_on};
 use crate::web::problem::{refused, unavailable};
 
 pub(super) async fn step(own: &OwnTrust, step: RotationStep) -> Reply<RotateCa> {
-    let state = own.node.parts.consensus.read().await;
+    let state = own.agent.node.parts.consensus.read().await;
     let state = state.map_err(|e| unavailable(format!("{e}. {}", e.hint())))?;
     let damaged = |error: anyhow::Error| refused(format!("{error:#}"));
     let pins = pins(&state).map_err(damaged)?;
@@ -36,7 +36,7 @@ pub(super) async fn step(own: &OwnTrust, step: RotationStep) -> Reply<RotateCa> 
         (RotationStep::Check | RotationStep::Begin | RotationStep::Advance, _) => None,
     };
     if let Some(change) = change {
-        propose_on(&own.node, change.into()).await?;
+        propose_on(&own.agent.node, change.into()).await?;
     }
     let has_switched = matches!(stage, Some(CaStage::Switching | CaStage::Retiring));
     Ok(RotationReport {
@@ -61,7 +61,7 @@ fn begin(state: &State) -> anyhow::Result<CaChange> {
 
 /// Why a node has not reached the stage with these CAs.
 async fn node_lacks(own: &OwnTrust, name: NodeId, pins: Pins) -> Option<String> {
-    let status = own.node.parts.health.peers().remove(&name).and_then(|it| it.status);
+    let status = own.agent.node.parts.health.peers().remove(&name).and_then(|it| it.status);
     let heard = status.iter().map(|status| (name, Some(status)));
     if let Err(is_older) = compatibility::check(&CaChange::Cancel.into(), FEATURES, heard) {
         return Some(is_older);
@@ -79,7 +79,7 @@ async fn node_lacks(own: &OwnTrust, name: NodeId, pins: Pins) -> Option<String> 
 }
 
 async fn cluster_lacks(own: &OwnTrust, cluster: LinkedCluster<'_>, pins: Pins) -> Option<String> {
-    let why = linked::announce(&own.node, cluster, pins).await.err()?;
+    let why = linked::announce(&own.agent, cluster, pins).await.err()?;
     Some(format!(
         "cluster {} pins this cluster's CA, and cannot follow a change ({why:#}). It must run this \
          release, with a majority. Remove it if it is gone for good",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_agent::Node;
+use quorate_agent::Agent;
 use quorate_api::follow::FollowerCopy;
 use quorate_core::authority::Inheritance;
 use quorate_core::follow::{Copy, first_rule, holds};
@@ -26,19 +26,19 @@ const REPLAY_POLL: Duration = Duration::from_millis(20);
 pub(super) type Copies = BTreeMap<NodeId, Copy>;
 
 /// The copies of the nodes that answer, and whose copies count for commits.
-pub(super) async fn gather(me: &Arc<Node>, state: &State) -> Copies {
-    let (document, status) = (state.document(), me.status());
+pub(super) async fn gather(agent: &Arc<Agent>, state: &State) -> Copies {
+    let (document, status) = (state.document(), agent.status());
     let counts = |node: &NodeId| {
         document.node(*node).counts(document.timing)
             && !state.leaving.contains(node)
             && status.hears(*node).is_some()
     };
     let ask = |node| {
-        let me = Arc::clone(me);
+        let agent = Arc::clone(agent);
         timeout(ANSWER_WAIT, async move {
-            let copy = match node == me.parts.me {
-                false => ask_node::<FollowerCopy>(&me, node, &()).await.ok()?.ok(),
-                true => quorate_agent::features::follow::own_copy(&me).await.ok(),
+            let copy = match node == agent.node.parts.me {
+                false => ask_node::<FollowerCopy>(&agent.node, node, &()).await.ok()?.ok(),
+                true => quorate_agent::features::follow::own_copy(&agent.following).await.ok(),
             };
             Some((node, copy?))
         })
@@ -58,10 +58,10 @@ pub(super) fn rule(state: &State, copies: &Copies) -> Result<Rule, String> {
 }
 
 /// The nodes whose replay does not reach a position of the leader soon.
-pub(super) async fn stalled(me: &Arc<Node>, state: &State, end: Lsn) -> Vec<NodeId> {
+pub(super) async fn stalled(agent: &Arc<Agent>, state: &State, end: Lsn) -> Vec<NodeId> {
     let deadline = Instant::now() + LAG_MAX;
     loop {
-        let mut late = gather(me, state).await;
+        let mut late = gather(agent, state).await;
         // The position may lie within a record.
         late.retain(|_, copy| {
             copy.wal.end < end && !(copy.has_replayed_all && copy.received >= end)
@@ -74,10 +74,14 @@ pub(super) async fn stalled(me: &Arc<Node>, state: &State, end: Lsn) -> Vec<Node
 }
 
 /// Waits until a commit set has this WAL, so that the loss of a node cannot take it away.
-pub(super) async fn held(me: &Arc<Node>, state: &State, wal: &Inheritance) -> Result<Rule, String> {
+pub(super) async fn held(
+    agent: &Arc<Agent>,
+    state: &State,
+    wal: &Inheritance,
+) -> Result<Rule, String> {
     let deadline = Instant::now() + REPLAY_WAIT;
     loop {
-        let copies = gather(me, state).await;
+        let copies = gather(agent, state).await;
         let rule = rule(state, &copies)?;
         if rule.is_commit_set(&holds(&copies, wal)) {
             return Ok(rule);

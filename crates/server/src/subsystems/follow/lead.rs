@@ -4,10 +4,10 @@
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use quorate_agent::Node;
 use quorate_agent::features::follow::call::{self, Ask, call, unexpected};
 use quorate_agent::features::follow::login::Login;
 use quorate_agent::features::follow::{archive, foreign, mirror};
+use quorate_agent::{Agent, Node};
 use quorate_api::follow::{Lead, LeadAnswer, LeadOutcome, LeadRequest};
 use quorate_core::Because;
 use quorate_core::fitness::why_unfit;
@@ -37,18 +37,18 @@ pub(super) fn waiting(obstacles: impl IntoIterator<Item = String>) -> Reply<Lead
     answer(LeadOutcome::Waiting, obstacles)
 }
 
-pub(super) async fn attempt(me: &Arc<Node>, ask: LeadRequest) -> Reply<Lead> {
-    let state = current(me).await?;
+pub(super) async fn attempt(agent: &Arc<Agent>, ask: LeadRequest) -> Reply<Lead> {
+    let state = current(&agent.node).await?;
     if state.authority.switchover.as_ref().is_some_and(|plan| plan.to_follower) {
         return waiting(["this cluster is handing the lead over".to_owned()]);
     }
     if state.lead.leads() {
         return answer(LeadOutcome::Taken, ["this cluster leads already".to_owned()]);
     }
-    let Some(unfit) = no_fit_host(me).filter(|_| !ask.allow_unfit) else {
-        return Box::pin(from_source(me, state, ask)).await;
+    let Some(unfit) = no_fit_host(&agent.node).filter(|_| !ask.allow_unfit) else {
+        return Box::pin(from_source(agent, state, ask)).await;
     };
-    let tried = Box::pin(from_source(me, state, LeadRequest { dry_run: true, ..ask })).await?;
+    let tried = Box::pin(from_source(agent, state, LeadRequest { dry_run: true, ..ask })).await?;
     let is_obstacle = matches!(tried.outcome, LeadOutcome::Waiting);
     waiting(tried.sentences.into_iter().filter(|_| is_obstacle).chain([unfit]))
 }
@@ -64,13 +64,15 @@ fn no_fit_host(me: &Node) -> Option<String> {
     })
 }
 
-async fn from_source(me: &Arc<Node>, state: Arc<State>, ask: LeadRequest) -> Reply<Lead> {
+async fn from_source(agent: &Arc<Agent>, state: Arc<State>, ask: LeadRequest) -> Reply<Lead> {
     match state.lead.source() {
-        _ if ask.without_the_other => Box::pin(seize::attempt(me, &state, ask.dry_run)).await,
+        _ if ask.without_the_other => Box::pin(seize::attempt(agent, &state, ask.dry_run)).await,
         Some(Source::Cluster(partner)) => {
-            Box::pin(from_cluster(me, &state, partner, ask.dry_run)).await
+            Box::pin(from_cluster(agent, &state, partner, ask.dry_run)).await
         }
-        Some(source @ Source::Server { .. }) => from_server(me, &state, source, ask.dry_run).await,
+        Some(source @ Source::Server { .. }) => {
+            from_server(agent, &state, source, ask.dry_run).await
+        }
         Some(Source::Archive(_)) => Err(refused(format!(
             "an archive cannot stop its cluster. For a change without loss, connect to that cluster \
              first: `quorate follow HOST:6433`. {IF_GONE}"
@@ -83,13 +85,13 @@ async fn from_source(me: &Arc<Node>, state: Arc<State>, ask: LeadRequest) -> Rep
 }
 
 async fn from_cluster(
-    me: &Arc<Node>,
+    agent: &Arc<Agent>,
     state: &State,
     partner: &Partner,
     dry_run: bool,
 ) -> Reply<Lead> {
-    let (other, following) = (format!("cluster {}", partner.id), &me.following);
-    let copies = copies::gather(me, state).await;
+    let (other, following) = (format!("cluster {}", partner.id), &agent.following);
+    let copies = copies::gather(agent, state).await;
     let mut obstacles: Vec<String> = copies::rule(state, &copies).err().into_iter().collect();
     let Some((remote, address)) = following.remote_status(partner) else {
         obstacles.push(match following.failure(partner) {
@@ -105,9 +107,9 @@ async fn from_cluster(
         (Stance::Follows, _) => {}
         (_, None) => obstacles.push(format!("{other} has no writer now. {IF_GONE}")),
         (_, Some(writer)) => {
-            obstacles.extend(unsettled(me));
-            obstacles.extend(third_claim(me, state).await);
-            obstacles.extend(copies::stalled(me, state, writer.end).await.iter().map(|node| {
+            obstacles.extend(unsettled(agent));
+            obstacles.extend(third_claim(&agent.node, state).await);
+            obstacles.extend(copies::stalled(agent, state, writer.end).await.iter().map(|node| {
                 format!("{node} is behind with its replay: end long queries there, and see `quorate status`")
             }));
             let theirs = match call(&following.route(&writer.link), partner, Ask::Obstacles).await {
@@ -120,7 +122,7 @@ async fn from_cluster(
     if !obstacles.is_empty() {
         return waiting(obstacles);
     }
-    let difference = following.status(me, state).and_then(|status| status.difference());
+    let difference = following.status(state).and_then(|status| status.difference());
     if dry_run {
         let ready = format!(
             "{other} can hand the lead over, without loss. Like any change of writer, that empties unlogged tables"
@@ -144,10 +146,15 @@ async fn from_cluster(
     tracing::info!(%end, "{other} has handed the lead over");
     // The leader may have changed them until it stopped.
     let records = async {
-        let taken = if has_records { mirror::take(me, partner, &address).await } else { Ok(()) };
+        let taken = if has_records {
+            mirror::take(&agent.following, partner, &address).await
+        } else {
+            Ok(())
+        };
         taken.map_err(|why| format!("this cluster lacks its last records ({why})"))
     };
-    let rule = match tokio::try_join!(copies::held(me, state, &handover.wal), Box::pin(records)) {
+    let rule = match tokio::try_join!(copies::held(agent, state, &handover.wal), Box::pin(records))
+    {
         Ok((rule, ())) => rule,
         Err(why) if remote.stance == Stance::Leads && is_returned(&address, partner).await => {
             return waiting([format!("{why}, so {other} has the lead again")]);
@@ -158,7 +165,7 @@ async fn from_cluster(
             )]);
         }
     };
-    propose_on(me, LeadChange::Take { handover, rule }.into()).await?;
+    propose_on(&agent.node, LeadChange::Take { handover, rule }.into()).await?;
     let taken =
         format!("writes stopped at {end}, and this cluster has all of them; {other} follows");
     answer(LeadOutcome::Taken, [taken].into_iter().chain(difference))
@@ -180,8 +187,8 @@ async fn third_claim(me: &Node, state: &State) -> Option<String> {
 }
 
 /// The nodes that do not follow yet. A new term would end their rewind, and cost them a new copy.
-fn unsettled(me: &Arc<Node>) -> Vec<String> {
-    let status = me.status();
+fn unsettled(agent: &Arc<Agent>) -> Vec<String> {
+    let status = agent.status();
     // A delayed standby streams only once it has replayed its own WAL.
     let heard = status
         .nodes
@@ -193,8 +200,13 @@ fn unsettled(me: &Arc<Node>) -> Vec<String> {
 }
 
 /// Quorate cannot stop a foreign primary. Its shutdown checkpoint proves that it has sent all WAL.
-async fn from_server(me: &Arc<Node>, state: &State, source: &Source, dry_run: bool) -> Reply<Lead> {
-    let copies = copies::gather(me, state).await;
+async fn from_server(
+    agent: &Arc<Agent>,
+    state: &State,
+    source: &Source,
+    dry_run: bool,
+) -> Reply<Lead> {
+    let copies = copies::gather(agent, state).await;
     let (best, mut obstacles) = (copies::best(&copies), Vec::new());
     for (host, found) in foreign::survey(&Login::of(source).map_err(refused)?).await {
         obstacles.extend(match found {
@@ -228,6 +240,7 @@ async fn from_server(me: &Arc<Node>, state: &State, source: &Source, dry_run: bo
     }
     let (term, because) = (state.authority.term, Because::new("R20", &text));
     let rule = copies::rule(state, &copies).map_err(refused)?;
-    propose_on(me, LeadChange::Seize { term, wal, rule, is_whole: true, because }.into()).await?;
+    propose_on(&agent.node, LeadChange::Seize { term, wal, rule, is_whole: true, because }.into())
+        .await?;
     answer(LeadOutcome::Taken, [text, seize::cannot_fence(source)])
 }

@@ -28,14 +28,14 @@ pub(super) fn routes() -> Routes {
 
 async fn lead(api: Api, ask: LeadRequest) -> Reply<Lead> {
     // A caller that disconnects after the other cluster has stopped must not leave both idle.
-    let attempt = tokio::spawn(async move { Box::pin(attempt(&api.node, ask)).await });
+    let attempt = tokio::spawn(async move { Box::pin(attempt(&api.agent, ask)).await });
     attempt.await.map_err(|e| unavailable(e.to_string()))?
 }
 
 async fn give_back(api: Api, (): ()) -> Reply<ReturnLead> {
     let state = current(&api.node).await?;
     let partner = state.lead.partner().ok_or_else(|| refused("no cluster follows this one"))?;
-    let Some((_, address)) = api.node.following.remote_status(partner) else {
+    let Some((_, address)) = api.agent.following.remote_status(partner) else {
         return waiting([format!("cannot reach cluster {}", partner.id)]);
     };
     match call(&address, partner, Ask::TakeBack)
@@ -49,7 +49,7 @@ async fn give_back(api: Api, (): ()) -> Reply<ReturnLead> {
 }
 
 async fn copy(api: Api, (): ()) -> Reply<FollowerCopy> {
-    quorate_agent::features::follow::own_copy(&api.node).await.map_err(refused)
+    quorate_agent::features::follow::own_copy(&api.agent.following).await.map_err(refused)
 }
 
 async fn forget(api: Api, (): ()) -> Reply<ForgetFollower> {

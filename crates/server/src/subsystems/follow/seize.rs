@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_agent::Node;
 use quorate_agent::features::follow::login::Login;
-use quorate_agent::features::follow::{archive, foreign};
+use quorate_agent::features::follow::{archive, foreign, look_now};
+use quorate_agent::{Agent, Node};
 use quorate_api::follow::{Lead, LeadAnswer, LeadOutcome, Loss};
 use quorate_core::backup::Lineage;
 use quorate_core::because::list;
@@ -44,11 +44,12 @@ pub(super) fn cannot_fence(source: &Source) -> String {
     format!("Quorate cannot fence {source}: make sure that no server there becomes a primary again")
 }
 
-pub(super) async fn attempt(me: &Arc<Node>, state: &State, dry_run: bool) -> Reply<Lead> {
-    check_absent(me, state).await?;
-    let rivals = Box::pin(check_further(me, state)).await?;
+pub(super) async fn attempt(agent: &Arc<Agent>, state: &State, dry_run: bool) -> Reply<Lead> {
+    let me = &agent.node;
+    check_absent(agent, state).await?;
+    let rivals = Box::pin(check_further(agent, state)).await?;
     if let Some(former) = state.lead.mirror.as_ref().and_then(|it| it.former)
-        && has_no_data(me, state)
+        && has_no_data(agent, state)
     {
         return return_to(me, state, former, dry_run).await;
     }
@@ -71,7 +72,7 @@ pub(super) async fn attempt(me: &Arc<Node>, state: &State, dry_run: bool) -> Rep
             .filter(|(of, _)| of.holds(copy.wal.timeline, copy.wal.end))
             .map(|(_, end)| *end)
     };
-    let copies = match catch_up(me, state, archive_end).await {
+    let copies = match catch_up(agent, state, archive_end).await {
         Ok(copies) => copies,
         Err(why) => return waiting([why]),
     };
@@ -140,8 +141,8 @@ pub(super) async fn attempt(me: &Arc<Node>, state: &State, dry_run: bool) -> Rep
 }
 
 /// Whether every node still waits for its copy of the leader's new major version.
-fn has_no_data(me: &Arc<Node>, state: &State) -> bool {
-    let status = me.status();
+fn has_no_data(agent: &Arc<Agent>, state: &State) -> bool {
+    let status = agent.status();
     let mut heard = state.data_nodes().filter_map(|node| status.hears(node)?.status.as_ref());
     heard.all(|it| it.server.is_none() && matches!(it.doing, Doing::Detached | Doing::Cloning))
 }
@@ -175,9 +176,8 @@ fn of_slots(state: &State) -> Option<String> {
 }
 
 /// Refuses if another follower has taken the lead. Returns how far the others' WAL goes at least.
-async fn check_further(me: &Arc<Node>, state: &State) -> Result<Vec<(String, Lsn)>, Problem> {
-    let looks =
-        state.lead.further.iter().map(|it| quorate_agent::features::follow::look_now(me, it));
+async fn check_further(agent: &Arc<Agent>, state: &State) -> Result<Vec<(String, Lsn)>, Problem> {
+    let looks = state.lead.further.iter().map(|it| look_now(&agent.following, it));
     let mut ends = Vec::new();
     for (other, theirs) in state.lead.further.iter().zip(join_all(looks).await) {
         let (id, Ok(theirs)) = (&other.id, theirs) else { continue };
@@ -206,10 +206,10 @@ async fn of_subscriptions(me: &Node) -> Option<String> {
 }
 
 /// Refuses if a change without loss is possible.
-async fn check_absent(me: &Arc<Node>, state: &State) -> Result<(), Problem> {
+async fn check_absent(agent: &Arc<Agent>, state: &State) -> Result<(), Problem> {
     if let Some(partner) = state.lead.partner() {
         let id = &partner.id;
-        let theirs = match quorate_agent::features::follow::look_now(me, partner).await {
+        let theirs = match look_now(&agent.following, partner).await {
             Ok(theirs) => theirs,
             Err(CallError::UnknownCaller(why)) => {
                 return Err(refused(format!("cluster {id} runs, but {why}")));
@@ -303,13 +303,13 @@ async fn survey_archive(me: &Arc<Node>, state: &State) -> (Option<(Lineage, Lsn)
 /// # Errors
 /// The progress, if there is more to come.
 async fn catch_up(
-    me: &Arc<Node>,
+    agent: &Arc<Agent>,
     state: &State,
     archive_end: impl Fn(&Copy) -> Option<Lsn>,
 ) -> Result<Copies, String> {
     let (deadline, mut first) = (Instant::now() + PROGRESS_WAIT, None);
     loop {
-        let copies = copies::gather(me, state).await;
+        let copies = copies::gather(agent, state).await;
         let Some(best) = copies::best(&copies) else { return Ok(copies) };
         let equals = copies.values().filter(|copy| copy.wal.timeline == best.wal.timeline);
         let most =

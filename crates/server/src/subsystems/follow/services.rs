@@ -20,13 +20,13 @@ struct OfNode {
 /// Lets other clusters use this node, and of its API only these routes.
 pub(crate) fn offer(api: &Api, routes: Routes) {
     let router = routes.into_router().with_state(api.clone());
-    api.node.following.set_services(Box::new(OfNode { api: api.clone(), router }));
+    api.agent.following.set_services(Box::new(OfNode { api: api.clone(), router }));
 }
 
 impl Services for OfNode {
     fn take_lead(&self) -> BoxFuture<'_, Result<LeadAnswer, String>> {
         Box::pin(async {
-            lead::attempt(&self.api.node, Default::default()).await.map_err(|problem| problem.1)
+            lead::attempt(&self.api.agent, Default::default()).await.map_err(|problem| problem.1)
         })
     }
 

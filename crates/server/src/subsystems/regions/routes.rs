@@ -42,7 +42,7 @@ pub(crate) fn routes() -> Routes {
 }
 
 async fn status(api: Api, (): ()) -> Reply<Region> {
-    on_writer::<Region, _>(&api, &(), |_| regions::report(&api.node).err_into()).await
+    on_writer::<Region, _>(&api, &(), |_| regions::report(&api.agent.regions).err_into()).await
 }
 
 async fn create(api: Api, ask: RegionCreateRequest) -> Reply<CreateRegion> {
@@ -117,7 +117,7 @@ async fn resolve(api: Api, ask: RegionResolveRequest) -> Reply<ResolveRegionConf
 }
 
 async fn parked(api: Api, ask: RegionParkedRequest) -> Reply<ListParkedRows> {
-    let work = regions::parked(&api.node, ask.table.as_deref(), ask.retry).err_into();
+    let work = regions::parked(&api.agent.regions, ask.table.as_deref(), ask.retry).err_into();
     on_writer::<ListParkedRows, _>(&api, &ask, |_| work).await
 }
 

@@ -29,14 +29,16 @@ async fn check(api: Api, ask: RegionSchemasCheckRequest) -> Reply<CheckRegionSch
 
 async fn add(api: Api, ask: RegionSchemasRequest) -> Reply<AddRegionSchemas> {
     let work = async {
-        Ok(RegionSchemasChanged { changes: Box::pin(regions::add_schemas(&api.node, &ask)).await? })
+        Ok(RegionSchemasChanged {
+            changes: Box::pin(regions::add_schemas(&api.agent.regions, &ask)).await?,
+        })
     };
     on_writer::<AddRegionSchemas, _>(&api, &ask, |_| work).await
 }
 
 async fn rule(api: Api, ask: RegionRuleRequest) -> Reply<SetRegionRule> {
     let work = async {
-        match Box::pin(running(&api.node)?.set_rule(&ask)).await {
+        match Box::pin(running(&api.agent.regions)?.set_rule(&ask)).await {
             Err(Error::NeedsMigration(_)) => Ok(RegionRuleSet { needs_migration: true }),
             done => Ok(done.map(|()| RegionRuleSet { needs_migration: false })?),
         }
@@ -47,20 +49,21 @@ async fn rule(api: Api, ask: RegionRuleRequest) -> Reply<SetRegionRule> {
 async fn move_duty(api: Api, ask: RegionMoveRequest) -> Reply<MoveRegionSchemas> {
     let work = async {
         Ok(RegionSchemasChanged {
-            changes: Box::pin(running(&api.node)?.move_schemas(&ask.to)).await?,
+            changes: Box::pin(running(&api.agent.regions)?.move_schemas(&ask.to)).await?,
         })
     };
     on_writer::<MoveRegionSchemas, _>(&api, &ask, |_| work).await
 }
 
 async fn migrate(api: Api, ask: RegionMigrationRequest) -> Reply<RegionMigrate> {
-    let work = async { Ok(Box::pin(running(&api.node)?.migrate(&ask.id, ask.step)).await?) };
+    let work =
+        async { Ok(Box::pin(running(&api.agent.regions)?.migrate(&ask.id, ask.step)).await?) };
     on_writer::<RegionMigrate, _>(&api, &ask, |_| work).await
 }
 
 async fn resume(api: Api, (): ()) -> Reply<ResumeRegionWrites> {
     let work = async {
-        Ok(RegionSchemasChanged { changes: Box::pin(running(&api.node)?.resume()).await? })
+        Ok(RegionSchemasChanged { changes: Box::pin(running(&api.agent.regions)?.resume()).await? })
     };
     on_writer::<ResumeRegionWrites, _>(&api, &(), |_| work).await
 }

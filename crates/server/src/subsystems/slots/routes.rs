@@ -35,7 +35,7 @@ fn node_or_writer(api: &Api, node: Option<NodeId>) -> Result<NodeId, Problem> {
 pub(crate) async fn of_writer(api: &Api) -> Result<SlotsReport, Problem> {
     let node = node_or_writer(api, None)?;
     if node == api.node.parts.me {
-        return Ok(api.node.slots.report(&api.node));
+        return Ok(api.agent.slots.report());
     }
     send::<Slots>(api, node, &NodeQuery { node: Some(node) }).await
 }
@@ -48,7 +48,7 @@ async fn list(api: Api, ask: NodeQuery) -> Reply<Slots> {
     if api.node.parts.database.is_none() {
         return Err(refused(format!("{node} is a witness: it has no slots")));
     }
-    Ok(api.node.slots.report(&api.node))
+    Ok(api.agent.slots.report())
 }
 
 /// The lag history of an adopted slot's consumer. Each node has the history of its time as the
@@ -68,7 +68,7 @@ async fn lag(api: Api, ask: SlotLagQuery) -> Reply<SlotLag> {
         return send::<SlotLag>(&api, node, &ask).await;
     }
     let from = wall_millis().saturating_sub(minutes.saturating_mul(60_000));
-    let points = api.node.slots.history(&name, from, points);
+    let points = api.agent.slots.history(&name, from, points);
     Ok(SlotLagHistory { node, name, points })
 }
 

@@ -61,7 +61,9 @@ async fn serve(act: Act, api: &Api, name: &str, request: Request) -> Result<Resp
     let term = match find_writer(api) {
         Ok(Writer::Here(writer)) => writer.term,
         Ok(Writer::There(node)) => return forward(&api.node, node, request).await,
-        Err(Problem(StatusCode::CONFLICT, why)) => return to_leader(&api.node, why, request).await,
+        Err(Problem(StatusCode::CONFLICT, why)) => {
+            return to_leader(&api.agent, why, request).await;
+        }
         Err(_) => return Err(Error::no_writer()),
     };
     let feed = feeds(api)?.get(name).await?;

@@ -11,8 +11,8 @@ use axum::response::Response;
 use futures_util::{StreamExt, stream};
 use http_body_util::BodyExt;
 use hyper_util::rt::TokioIo;
-use quorate_agent::Node;
 use quorate_agent::features::follow::call::open_http;
+use quorate_agent::{Agent, Node};
 use quorate_core::NodeId;
 use quorate_link::{Kind, LinkStream};
 use quorate_streams::Error;
@@ -43,19 +43,19 @@ pub(super) async fn forward(
 
 /// In a cluster that does not lead, for the reason `why`.
 pub(super) async fn to_leader(
-    node: &Arc<Node>,
+    agent: &Arc<Agent>,
     why: String,
     mut request: Request,
 ) -> Result<Response, Error> {
-    let state = node.parts.consensus.state();
+    let state = agent.node.parts.consensus.state();
     let Some(leader) = state.lead.source().and(state.lead.partner()).cloned() else {
         return Err(Error::Refused(why));
     };
-    let (own, partner) = (Arc::clone(node), leader.clone());
-    let writer = move || Some(own.following.remote_status(&partner)?.0.writer?.link);
+    let (own, partner) = (Arc::clone(&agent.following), leader.clone());
+    let writer = move || Some(own.remote_status(&partner)?.0.writer?.link);
     let is_repeated = request.headers_mut().insert(FROM_FOLLOWER, HeaderValue::from(1)).is_some();
     let address = writer().filter(|_| !is_repeated).ok_or_else(Error::no_writer)?;
-    let route = node.following.route(&address);
+    let route = agent.following.route(&address);
     let link = async { Ok(open_http(&route, &leader).await?) };
     let is_lost = move || writer().as_ref() != Some(&address);
     relay(&format!("in cluster {}", leader.id), link, is_lost, request).await

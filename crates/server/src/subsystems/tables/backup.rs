@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quorate_agent::Node;
+use quorate_agent::Agent;
 use quorate_agent::features::backup::{QuorumTables, TablePage};
 use quorate_api::backups::Step;
 use quorate_api::tables::AREA;
@@ -40,10 +40,10 @@ impl QuorumTables for Source {
 }
 
 /// The finding about the newest backup, if this node took it and had to omit tables.
-pub(super) fn omission(node: &Node) -> Option<Finding> {
-    let taken = node.backups.progress().filter(|taken| taken.step == Step::Done)?;
+pub(super) fn omission(agent: &Agent) -> Option<Finding> {
+    let taken = agent.backups.progress().filter(|taken| taken.step == Step::Done)?;
     let sentence = format!("backup {} lacks {}", taken.backup, taken.omitted?);
-    let is_newest = node.status().backups?.coverage?.newest <= Some(taken.backup);
+    let is_newest = agent.status().backups?.coverage?.newest <= Some(taken.backup);
     let remedy = "See `quorate tables status`, then run `quorate backup`";
     is_newest.then(|| Finding::new(AREA, "tables-not-in-backup", sentence).remedy(remedy))
 }

@@ -112,7 +112,7 @@ fn choose(
 
 /// Restores the tables that are this node's, one at a time. Runs until the process ends.
 pub(super) async fn run(tables: Arc<Tables>, items: Arc<quorate_tables::Node>) {
-    let (parts, began) = (&tables.node.parts, Instant::now());
+    let (parts, began) = (&tables.agent.node.parts, Instant::now());
     let mut failed = began;
     loop {
         sleep(LOOK).await;
@@ -143,7 +143,7 @@ impl Tables {
         name: &str,
         table: &Table,
     ) -> Option<Result<(), String>> {
-        let (state, node) = (self.read().await.ok()?, self.node.parts.me);
+        let (state, node) = (self.read().await.ok()?, self.agent.node.parts.me);
         let (layout, keepers) = (state.tables.layout.number, state.table_keepers());
         let sets = match state.tables.layout.rings.contains_key(&table.n) {
             true => Vec::new(),
@@ -208,7 +208,7 @@ impl Tables {
         let parts = archive.trim_end_matches('/').rsplit_once('/');
         let (to, folder) = parts.ok_or("name the archive with the cluster's folder")?;
         let (to, folder) = (to.to_owned(), folder.to_owned());
-        let env_file = Some(self.node.parts.archive_env.clone());
+        let env_file = Some(self.agent.node.parts.archive_env.clone());
         let access =
             Access { env_file, key_file: key_file.map(Into::into), encrypt_to: Vec::new() };
         read(move || Ok(quorate_backup::open(&to, &folder, &access)?)).await

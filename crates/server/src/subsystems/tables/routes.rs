@@ -134,7 +134,7 @@ pub(crate) fn check_loss(
 /// that is down, or for copies that no other node can take.
 pub(super) async fn drain(tables: &Tables, node: NodeId, deadline: Instant) -> Result<(), Problem> {
     loop {
-        let state = tables.node.parts.consensus.state();
+        let state = tables.agent.node.parts.consensus.state();
         let (layout, keepers) = (&state.tables.layout, state.table_keepers().len());
         let mut movable = layout.ranges().filter(|range| usize::from(range.n) <= keepers);
         if !movable.any(|range| layout.place(range, node).is_some()) || !tables.is_alive(node) {

@@ -14,10 +14,10 @@ use quorate_postgres::Error;
 use quorate_postgres::anchor::{Backlog, Facts, Session, lay, on_disk};
 use tokio::time::timeout;
 
-use super::{EVERY, carried_names, elected, only_while, reach_writer, writer};
+use super::{EVERY, carried_names, elected, older_releases, only_while, reach_writer};
 use crate::database::Database;
 use crate::features::slots::carriers::heard;
-use crate::features::slots::lock;
+use crate::features::slots::{Slots, lock};
 use crate::node::Node;
 use crate::shared::causes::describe;
 
@@ -84,16 +84,17 @@ impl Means {
 impl Standby {
     pub(super) async fn follow(
         &mut self,
-        node: &Node,
+        slots: &Slots,
         database: &Database,
         local: &Session,
     ) -> Result<(), Error> {
+        let node = &slots.node;
         let state = node.parts.consensus.state();
         let follows = *node.follows.borrow() == Some(state.authority.term);
         let refusal = carries_nothing(&state.document(), node.parts.me).map(str::to_owned);
         if follows
             && refusal.is_none()
-            && let Err(error) = writer::save_for_older(node, database, &state).await
+            && let Err(error) = older_releases::save_for_older(slots, database, &state).await
         {
             tracing::debug!(error = describe(&error), "cannot save the writer's slots");
         }
@@ -104,7 +105,7 @@ impl Standby {
         let record = facts.record.as_ref().filter(|_| refusal.is_none());
         let is_current = record.is_some_and(|it| it.timeline == backlog.end.tli);
         let is_unused = lasted(&mut self.unused, follows && !is_current) > UNUSED_MAX;
-        let is_full = node.slots.disk().is_some_and(|disk| disk.level == DiskLevel::Full);
+        let is_full = slots.disk().is_some_and(|disk| disk.level == DiskLevel::Full);
         if follows {
             drop_leftovers(&state, local, &facts).await?;
             if facts.slot(ANCHOR).is_some() && (is_unused || is_full) {
@@ -113,12 +114,12 @@ impl Standby {
         }
         let Some(record) = record.filter(|_| !is_unused) else {
             let why = refusal.as_deref().unwrap_or(UNSAVED);
-            node.anchor.forget();
-            lock(&node.anchor.found).carried = each_slot(&state, |_| Carried::missing(why));
+            slots.anchor.forget();
+            lock(&slots.anchor.found).carried = each_slot(&state, |_| Carried::missing(why));
             return Ok(());
         };
         let means = Means::of(database, backlog, record, facts.anchor()).await?;
-        report(node, &state, &facts, record, &means);
+        report(slots, &state, &facts, record, &means);
         let lacked = lasted(&mut self.lacking, follows && means.usable.is_none());
         if !follows || is_full {
             return Ok(());
@@ -128,29 +129,29 @@ impl Standby {
             local.drop_slot(ANCHOR).await?;
         }
         if !means.missing.is_empty() {
-            let writer = reach_writer(node, database, &state).await?;
+            let writer = reach_writer(slots, database, &state).await?;
             return fetch(&means.backlog, &writer, &means.missing).await;
         }
         match means.usable {
             Some(at) if at < record.files.at.confirmed => {
                 local.advance_anchor(record.files.at.confirmed).await
             }
-            None if is_turn(node, &state, lacked) => self.restart(node, database, &means).await,
+            None if is_turn(node, &state, lacked) => self.restart(slots, database, &means).await,
             Some(_) | None => Ok(()),
         }
     }
 
     async fn restart(
         &mut self,
-        node: &Node,
+        slots: &Slots,
         database: &Database,
         means: &Means,
     ) -> Result<(), Error> {
-        let state = node.parts.consensus.state();
+        let state = slots.node.parts.consensus.state();
         if self.restarted.is_some_and(|at| clock::now().since(at) < RESTART_PAUSE) {
             return Ok(());
         }
-        let (_, Some(newest)) = writers_record(node, database, &state).await? else {
+        let (_, Some(newest)) = writers_record(slots, database, &state).await? else {
             return Ok(());
         };
         // The anchor from the last start may only wait for replay.
@@ -159,8 +160,8 @@ impl Standby {
         if !is_early {
             tracing::info!("this standby restarts PostgreSQL to get the anchor slot");
             self.restarted = Some(clock::now());
-            lock(&node.anchor.found).restarts = Some(state.authority.term);
-            node.wake.notify_one();
+            lock(&slots.anchor.found).restarts = Some(state.authority.term);
+            slots.node.wake.notify_one();
         }
         Ok(())
     }
@@ -179,7 +180,7 @@ fn each_slot(state: &State, judge: impl Fn(&str) -> Carried) -> BTreeMap<String,
     existing.map(|name| (name.clone(), judge(&name))).collect()
 }
 
-fn report(node: &Node, state: &State, facts: &Facts, record: &Record, means: &Means) {
+fn report(slots: &Slots, state: &State, facts: &Facts, record: &Record, means: &Means) {
     let lacks = bytes(means.missing.len() as u64 * facts.segment_bytes);
     let carried = each_slot(state, |name| match () {
         () if !record.slots.contains_key(name) => Carried::missing(UNSAVED),
@@ -188,7 +189,7 @@ fn report(node: &Node, state: &State, facts: &Facts, record: &Record, means: &Me
     });
     let restart_ms = RESTART_MS + facts.end.bytes_since(facts.redo) / RESTART_BYTES_PER_MS;
     let restarts = means.usable.is_none() && carried.values().any(Carried::is_ready);
-    let mut found = lock(&node.anchor.found);
+    let mut found = lock(&slots.anchor.found);
     found.record = Some(record.clone());
     found.carried = carried;
     found.restart_ms = if restarts { restart_ms } else { 0 };
@@ -233,12 +234,12 @@ async fn drop_leftovers(state: &State, local: &Session, facts: &Facts) -> Result
 }
 
 async fn writers_record(
-    node: &Node,
+    slots: &Slots,
     database: &Database,
     state: &State,
 ) -> Result<(Session, Option<Record>), Error> {
-    let writer = reach_writer(node, database, state).await?;
-    let after = node.slowness().stretch(RECORD_WAIT);
+    let writer = reach_writer(slots, database, state).await?;
+    let after = slots.node.slowness().stretch(RECORD_WAIT);
     let late = Error::Timeout { what: "reading the writer's saved slots", after };
     let facts = timeout(after, writer.facts()).await.unwrap_or(Err(late))?;
     Ok((writer, facts.record))
@@ -258,8 +259,9 @@ async fn fetch(backlog: &Backlog, writer: &Session, segments: &[String]) -> Resu
 }
 
 /// Gives a stopped standby the writer's anchor, and the WAL for it. Without a writer, nothing changes.
-pub(crate) async fn before_start(node: &Node, database: &Database) {
-    lock(&node.anchor.found).restarts = None;
+pub(crate) async fn before_start(slots: &Slots, database: &Database) {
+    let node = &slots.node;
+    lock(&slots.anchor.found).restarts = None;
     let state = node.parts.consensus.state();
     let (me, term) = (node.parts.me, state.authority.term);
     if carried_names(&state).is_empty() || carries_nothing(&state.document(), me).is_some() {
@@ -269,10 +271,10 @@ pub(crate) async fn before_start(node: &Node, database: &Database) {
     let has_writer = || {
         let now = node.parts.consensus.state();
         let has_other = elected(&now).is_some_and(|writer| writer != me);
-        now.authority.term == term && (has_other || node.following.source_serves(&now))
+        now.authority.term == term && (has_other || slots.following.source_serves(&now))
     };
     let prepare = async {
-        let asked = only_while(has_writer, writers_record(node, database, &state)).await;
+        let asked = only_while(has_writer, writers_record(slots, database, &state)).await;
         let Some((writer, Some(record))) = asked.transpose()? else { return Ok(()) };
         lay(&database.options, &record).await?;
         let backlog = Backlog::of_stopped(&database.options).await?;

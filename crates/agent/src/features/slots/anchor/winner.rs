@@ -9,18 +9,18 @@ use quorate_core::slots::anchor::{Record, check_version};
 use quorate_core::slots::{DiskLevel, has_stayed};
 use quorate_core::state::State;
 use quorate_core::{Lsn, Term, TimelineId};
-use quorate_postgres::anchor::{Backlog, Session, lay};
-use quorate_postgres::{Error, Patience, Promoted};
+use quorate_postgres::anchor::{Backlog, Session};
+use quorate_postgres::{Error, Promoted};
+use quorate_replication::BoxFuture;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::standby::Means;
 use super::{carried_names, only_while};
 use crate::database::Database;
-use crate::features::slots::{lock, unjudged};
-use crate::node::Node;
+use crate::features::slots::{Slots, lock, unjudged};
+use crate::hooks::Promotion;
 use crate::shared::causes::describe;
-use crate::shared::limits::{POSITION_POLL, PROMOTE_WAIT};
 
 /// How long a promotion waits to read the record, and to sign it. A lost writer may have left a
 /// catalog locked.
@@ -33,7 +33,7 @@ const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 
 /// A promotion's work for the slots.
 pub(crate) struct Winner {
-    node: Arc<Node>,
+    slots: Arc<Slots>,
     database: Arc<Database>,
     term: Term,
     /// The slots to copy, each with a position that its consumer has.
@@ -43,24 +43,34 @@ pub(crate) struct Winner {
     session: Option<Session>,
 }
 
+impl Promotion for Winner {
+    fn needs_restart(&mut self) -> BoxFuture<'_, Option<(Record, TimelineId)>> {
+        Box::pin(self.check_anchor())
+    }
+
+    fn promoted(self: Box<Self>, promoted: Promoted) -> BoxFuture<'static, ()> {
+        Box::pin(self.begin_copies(promoted))
+    }
+}
+
 impl Winner {
-    pub(crate) fn new(node: &Arc<Node>, database: &Arc<Database>, state: &State) -> Self {
+    pub(crate) fn new(slots: &Arc<Slots>, database: &Arc<Database>, state: &State) -> Self {
         let (mut moved, mut stayed) = (BTreeMap::new(), BTreeSet::new());
         for name in &carried_names(state) & &unjudged(state) {
             let Some(record) = state.slots.get(&name) else { continue };
-            if has_stayed(&state.authority, node.parts.me, record) {
+            if has_stayed(&state.authority, slots.node.parts.me, record) {
                 stayed.insert(name);
             } else {
                 moved.insert(name, record.confirmed.unwrap_or_default());
             }
         }
-        let (node, database) = (Arc::clone(node), Arc::clone(database));
-        Self { node, database, term: state.authority.term, moved, stayed, session: None }
+        let (slots, database) = (Arc::clone(slots), Arc::clone(database));
+        Self { slots, database, term: state.authority.term, moved, stayed, session: None }
     }
 
     /// The record whose anchor the server must get by a restart before it is promoted, and the
     /// timeline of the server's WAL.
-    pub(crate) async fn needs_restart(&mut self) -> Option<(Record, TimelineId)> {
+    async fn check_anchor(&mut self) -> Option<(Record, TimelineId)> {
         if self.moved.is_empty() {
             return None;
         }
@@ -73,7 +83,7 @@ impl Winner {
     async fn lacking_anchor(&mut self) -> Result<Option<(Record, TimelineId)>, Error> {
         let database = &self.database;
         // An older anchor serves too, if the server does not answer.
-        let mut record = lock(&self.node.anchor.found).record.clone();
+        let mut record = lock(&self.slots.anchor.found).record.clone();
         let (mut end, mut in_memory) = (None, None);
         if database.directory.data() != Data::Mute {
             // Replay may bring a newer record, or invalidate the anchor.
@@ -100,18 +110,18 @@ impl Winner {
     }
 
     /// Returns once the record is signed. Only the consumers wait for the copies of their slots.
-    pub(crate) async fn promoted(mut self, promoted: Promoted) {
+    async fn begin_copies(mut self, promoted: Promoted) {
         let names = self.moved.keys().chain(&self.stayed);
-        lock(&self.node.anchor.found).restored =
+        lock(&self.slots.anchor.found).restored =
             (self.term, names.map(|it| (it.clone(), None)).collect());
         if self.moved.is_empty() && self.stayed.is_empty() {
             return;
         }
-        let limit = self.node.slowness().stretch(RECORD_WAIT);
+        let limit = self.slots.node.slowness().stretch(RECORD_WAIT);
         let signed = Arc::new(Notify::new());
         let notice = Arc::clone(&signed);
         quorate_tasks::spawn("slot-copies", async move {
-            let (node, term) = (Arc::clone(&self.node), self.term);
+            let (node, term) = (Arc::clone(&self.slots.node), self.term);
             let lasts = || node.parts.consensus.state().authority.term == term;
             only_while(lasts, Box::pin(self.restore(promoted, &notice))).await;
         });
@@ -123,7 +133,7 @@ impl Winner {
         let why = loop {
             let Err(error) = self.attempt(promoted, signed).await else { return };
             signed.notify_one();
-            let is_full = self.node.slots.disk().is_some_and(|it| it.level == DiskLevel::Full);
+            let is_full = self.slots.disk().is_some_and(|it| it.level == DiskLevel::Full);
             attempts += u32::from(!is_full);
             if matches!(error, Error::Anchor(_)) || attempts == ATTEMPTS || self.moved.is_empty() {
                 break describe(&error);
@@ -144,7 +154,7 @@ impl Winner {
         };
         let inherited = session.inherit(&self.database.options, promoted).await?;
         signed.notify_one();
-        let results = self.node.anchor.restored(self.term);
+        let results = self.slots.anchor.restored(self.term);
         self.moved.retain(|name, _| results.get(name) == Some(&None));
         session.restore(admin, &inherited, &self.moved, |name, it| self.finish(name, it)).await?;
         for name in &self.stayed {
@@ -156,10 +166,10 @@ impl Winner {
 
     /// The first result for a slot counts.
     fn finish(&self, name: &str, result: Result<(), String>) {
-        let (term, results) = &mut lock(&self.node.anchor.found).restored;
+        let (term, results) = &mut lock(&self.slots.anchor.found).restored;
         if let Some(entry) = results.get_mut(name).filter(|_| *term == self.term) {
             entry.get_or_insert(result);
         }
-        self.node.anchor.news.notify_one();
+        self.slots.anchor.news.notify_one();
     }
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::compatibility::ANCHOR_FORMAT;
 use quorate_core::document::Timing;
 use quorate_core::slots::DiskLevel;
 use quorate_core::state::State;
@@ -13,10 +12,9 @@ use quorate_postgres::Error;
 use quorate_postgres::anchor::{SavePlan, Saved, Session};
 use tokio::time::timeout;
 
-use super::{EVERY, carried_names, reach_writer};
+use super::{EVERY, carried_names};
 use crate::database::Database;
-use crate::features::slots::{lock, unjudged};
-use crate::node::Node;
+use crate::features::slots::{Slots, lock, unjudged};
 use crate::shared::causes::describe;
 
 /// The longest pause between two records while nobody writes. It doubles up to this.
@@ -40,8 +38,8 @@ pub(super) struct Saver {
 }
 
 impl Saver {
-    async fn save(&mut self, node: &Node, writer: &Session) -> Result<Saved, Error> {
-        let (state, began) = (node.parts.consensus.state(), clock::now());
+    pub(super) async fn save(&mut self, slots: &Slots, writer: &Session) -> Result<Saved, Error> {
+        let (state, began) = (slots.node.parts.consensus.state(), clock::now());
         let mut names = carried_names(&state);
         // Those slots are still to be copied from the present record.
         if !names.is_disjoint(&unjudged(&state)) {
@@ -52,9 +50,9 @@ impl Saver {
             names.clear();
         }
         let is_due = began.since(self.quiet.0) >= self.quiet.1;
-        let plan = SavePlan { names, is_due, followed: self.followed(node, &state) };
+        let plan = SavePlan { names, is_due, followed: self.followed(slots, &state) };
         let saved = Box::pin(writer.save(&plan)).await;
-        lock(&node.anchor.found).left_out = match &saved {
+        lock(&slots.anchor.found).left_out = match &saved {
             Ok(saved) => saved.left_out.clone(),
             Err(error) => plan.names.into_iter().map(|name| (name, describe(error))).collect(),
         };
@@ -71,72 +69,54 @@ impl Saver {
     }
 
     /// The position up to which the guard may be given up. The anchor does not move before that.
-    fn followed(&mut self, node: &Node, state: &State) -> Lsn {
+    fn followed(&mut self, slots: &Slots, state: &State) -> Lsn {
         let (at, took) = *self.moved.get_or_insert((clock::now(), Duration::ZERO));
         let held = clock::now().since(at);
-        if held > GUARD_MAX || is_disk_short(node) {
+        if held > GUARD_MAX || is_disk_short(slots) {
             return Lsn(u64::MAX);
         }
         if held < took * ADVANCE_REST || held < GUARD_FOR_FOLLOWER && state.lead.partner().is_some()
         {
             return Lsn(0);
         }
-        let statuses = node.parts.health.peers().into_values().filter_map(|peer| peer.status);
+        let statuses = slots.node.parts.health.peers().into_values().filter_map(|peer| peer.status);
         let anchors = statuses.flat_map(|it| it.carries.into_values()).filter_map(|it| it.at);
         anchors.min().unwrap_or(Lsn(u64::MAX))
     }
 }
 
-fn is_disk_short(node: &Node) -> bool {
-    node.slots.disk().is_some_and(|disk| disk.level > DiskLevel::Fine)
+fn is_disk_short(slots: &Slots) -> bool {
+    slots.disk().is_some_and(|disk| disk.level > DiskLevel::Fine)
 }
 
 /// On the writer.
 pub(super) async fn save_own(
-    node: &Node,
+    slots: &Slots,
     database: &Arc<Database>,
     local: &Session,
 ) -> Result<(), Error> {
-    let saved = node.anchor.saver.lock().await.save(node, local).await?;
+    let saved = slots.anchor.saver.lock().await.save(slots, local).await?;
     // The checkpoint after the drop of a consumer's slot came too early for the anchor's WAL.
-    let has_dropped = node.parts.consensus.state().slots.values().any(|it| it.gap.is_some());
-    let is_full = node.slots.disk().is_some_and(|disk| disk.level == DiskLevel::Full);
-    if saved.has_released && (is_full || has_dropped && is_disk_short(node)) {
+    let has_dropped = slots.node.parts.consensus.state().slots.values().any(|it| it.gap.is_some());
+    let is_full = slots.disk().is_some_and(|disk| disk.level == DiskLevel::Full);
+    if saved.has_released && (is_full || has_dropped && is_disk_short(slots)) {
         let database = Arc::clone(database);
         tokio::spawn(async move { database.admin.checkpoint().await });
     }
     Ok(())
 }
 
-/// On a standby: saves in place of a writer whose release knows no anchor. So its slots survive the
-/// switchover of a rolling upgrade.
-pub(super) async fn save_for_older(
-    node: &Node,
-    database: &Database,
-    state: &State,
-) -> Result<(), Error> {
-    let status = state.authority.writer.and_then(|writer| node.parts.health.status_of(writer));
-    let older = status.filter(|it| it.format < ANCHOR_FORMAT).and_then(|it| it.writer);
-    if older.is_none_or(|it| !it.serving) || state.holds_for_upgrade() {
-        return Ok(());
-    }
-    let writer = reach_writer(node, database, state).await?;
-    if writer.take_turn().await? {
-        node.anchor.saver.lock().await.save(node, &writer).await?;
-    }
-    Ok(())
-}
-
 /// Records the newest slots and positions.
-pub(crate) async fn before_switchover(node: &Node) {
+pub(crate) async fn before_switchover(slots: &Slots) {
+    let node = &slots.node;
     let names = carried_names(&node.parts.consensus.state());
     let Some(database) = node.parts.database.as_ref().filter(|_| !names.is_empty()) else { return };
     let save = async {
-        node.anchor.news.notify_one();
+        slots.anchor.news.notify_one();
         let local = Session::local(&database.admin).await?;
-        let mut saver = node.anchor.saver.lock().await;
+        let mut saver = slots.anchor.saver.lock().await;
         saver.quiet.1 = Duration::ZERO;
-        saver.save(node, &local).await?;
+        saver.save(slots, &local).await?;
         drop(saver);
         let mut saved = local.facts().await?.record.unwrap_or_default().slots;
         saved.retain(|name, _| names.contains(name));

@@ -1,0 +1,232 @@
+//! The steps that take time, such as a start or a promotion. One runs at a time, beside the loop.
+
+use std::sync::Arc;
+
+use quorate_core::node::{Data, Job};
+use quorate_core::{Lsn, NodeId, Term, TimelineId};
+use quorate_postgres::Mode;
+use tokio::task::JoinHandle;
+
+use super::messages::{Handles, Message, Outcome, failed};
+use super::new_data::{clone, install, rewind};
+use crate::database::{Database, Part};
+use crate::node::Node;
+use crate::shared::limits::JOB_RETRY;
+
+/// The job in progress, and what the last one has left.
+#[derive(Default)]
+pub(super) struct Jobs {
+    running: Option<Running>,
+    /// Jobs begun so far.
+    begun: u64,
+    /// The progress of the job.
+    pub progress: Option<String>,
+    /// Why the last job failed; forgotten when one succeeds.
+    pub trouble: Option<String>,
+}
+
+/// A job in progress.
+struct Running {
+    /// Its number.
+    id: u64,
+    /// The kind of job.
+    job: Job,
+    /// The term it was decided in.
+    term: Term,
+    task: JoinHandle<()>,
+}
+
+/// A job and its parameters.
+pub(super) enum Plan {
+    Bootstrap,
+    Start,
+    Stop(Mode),
+    Freeze(Term),
+    /// The term, the new timeline, and the timeline of the server's WAL.
+    Promote(Term, TimelineId, Option<TimelineId>),
+    Clone(NodeId, Term),
+    Rewind(NodeId, Term),
+    Install(TimelineId),
+    ExchangeVersion(u32),
+}
+
+impl Plan {
+    fn job(&self) -> Job {
+        match self {
+            Self::Bootstrap => Job::Bootstrap,
+            Self::Start => Job::Start,
+            Self::Stop(_) => Job::Stop,
+            Self::Freeze(_) => Job::Freeze,
+            Self::Promote(..) => Job::Promote,
+            Self::Clone(..) => Job::Clone,
+            Self::Rewind(..) => Job::Rewind,
+            Self::Install(_) | Self::ExchangeVersion(_) => Job::Install,
+        }
+    }
+}
+
+impl Jobs {
+    /// The kind of the job in progress.
+    pub(super) fn running(&self) -> Option<Job> {
+        self.running.as_ref().map(|it| it.job)
+    }
+
+    /// The term in which that job was decided.
+    pub(super) fn term(&self) -> Option<Term> {
+        self.running.as_ref().map(|it| it.term)
+    }
+
+    /// Begins a job, unless one runs. A copy or a rewind takes `fork`, and saves the WAL after it.
+    pub(super) fn begin(&mut self, handles: &Handles, plan: Plan, fork: &mut Option<Lsn>) {
+        if self.running.is_some() {
+            return;
+        }
+        let node = &handles.node;
+        let Some(database) = node.parts.database.clone() else { return };
+        let term = node.parts.consensus.state().authority.term;
+        self.progress = None;
+        self.begun += 1;
+        let id = self.begun;
+        let (job, handles) = (plan.job(), handles.clone());
+        let rejoins = matches!(plan, Plan::Clone(..) | Plan::Rewind(..));
+        if rejoins || job == Job::Install {
+            handles.hooks.before_new_data();
+        }
+        let fork = if rejoins { fork.take() } else { None };
+        let task = quorate_tasks::spawn("job", async move {
+            if let (Plan::Clone(_, term) | Plan::Rewind(_, term), Some(fork)) = (&plan, fork) {
+                keep_tail(&database, *term, fork).await;
+            }
+            let outcome = match plan {
+                Plan::Bootstrap => bootstrap(&handles.node, &database).await,
+                Plan::Start => start(&handles, &database).await,
+                Plan::Stop(mode) => match database.stop(mode).await {
+                    Ok(()) => Outcome::Done,
+                    Err(e) => failed("stop the server", &e),
+                },
+                Plan::Freeze(term) => match database.freeze(term).await {
+                    Ok(report) => Outcome::Frozen(report),
+                    Err(e) => failed("read the end of the WAL", &e),
+                },
+                Plan::Promote(term, timeline, from) => {
+                    promote(&handles, &database, term, timeline, from).await
+                }
+                Plan::Clone(from, term) => clone(&handles, &database, (from, term)).await,
+                Plan::Rewind(from, term) => rewind(&handles, &database, (from, term)).await,
+                Plan::ExchangeVersion(major) => match database.exchange_version(major).await {
+                    Ok(()) => Outcome::Done,
+                    Err(e) => failed("change the major version", &e),
+                },
+                Plan::Install(timeline) => install(&database, timeline).await,
+            };
+            if let Outcome::Failed { what, why } = &outcome {
+                tracing::warn!(what, why, "a step failed, trying again");
+                tokio::time::sleep(JOB_RETRY).await;
+            }
+            let _ = handles.messages.send(Message::JobDone { job: id, outcome }).await;
+        });
+        self.running = Some(Running { id, job, term, task });
+    }
+
+    /// Cancels the job in progress, and ends the processes that it started.
+    pub(super) fn cancel(&mut self) {
+        if let Some(running) = self.running.take() {
+            running.task.abort();
+        }
+    }
+
+    /// Takes a job's result, and returns its kind. `None` for a cancelled job, which may have ended
+    /// before its cancellation.
+    pub(super) fn finish(&mut self, id: u64, outcome: &Outcome) -> Option<Job> {
+        let job = self.running.take_if(|it| it.id == id)?.job;
+        self.progress = None;
+        self.trouble = match outcome {
+            Outcome::Failed { what, why } => Some(format!("could not {what}: {why}")),
+            Outcome::Spoilt { why } => Some(why.clone()),
+            Outcome::Done
+            | Outcome::Frozen(_)
+            | Outcome::Promoted { .. }
+            | Outcome::NotPromoted { .. } => None,
+        };
+        Some(job)
+    }
+}
+
+/// Saves diverged WAL before it is removed. If that fails, such as on a full disk, the node rejoins
+/// without.
+async fn keep_tail(database: &Database, term: Term, fork: Lsn) {
+    match database.wal.keep_tail(term, fork).await {
+        Ok(path) => tracing::info!(%fork, path = %path.display(), "saved the diverged WAL"),
+        Err(e) => tracing::warn!(%fork, error = %e, "cannot save the diverged WAL"),
+    }
+}
+
+async fn bootstrap(node: &Node, database: &Database) -> Outcome {
+    let Some(password) = &node.parts.superuser_password else {
+        let why = "the superuser's password file is missing: `quorate init` creates it".to_owned();
+        return Outcome::Failed { what: "create the data directory", why };
+    };
+    match database.bootstrap(password, &node.standby_settings(database)).await {
+        Ok(()) => Outcome::Done,
+        Err(e) => failed("create the data directory", &e),
+    }
+}
+
+async fn start(Handles { node, hooks, .. }: &Handles, database: &Database) -> Outcome {
+    hooks.before_start(database).await;
+    match database.start(&node.standby_settings(database)).await {
+        Ok(()) => Outcome::Done,
+        Err(e) => {
+            database.server.stop(Mode::Immediate).await;
+            failed("start the server", &e)
+        }
+    }
+}
+
+async fn promote(
+    Handles { node, hooks, .. }: &Handles,
+    database: &Arc<Database>,
+    term: Term,
+    timeline: TimelineId,
+    from: Option<TimelineId>,
+) -> Outcome {
+    let state = node.parts.consensus.state();
+    let settings = database.config.settings(&state, node.parts.me, Part::Writer);
+    // A lower setting needs a restart, which would prolong a failover.
+    let anew = match from.filter(|_| state.authority.planned) {
+        Some(from) if database.config.lowers(&settings).await.unwrap_or(false) => Some(from),
+        Some(_) | None => None,
+    };
+    let is_mute = database.directory.data() == Data::Mute;
+    let replayed = if is_mute { Ok(()) } else { database.replay_tail(term).await };
+    let mut winner = hooks.promotion(database, &state);
+    let (anchor, held) = winner.needs_restart().await.unzip();
+    let promoted = match (replayed, anew.or(held.map(|held| from.unwrap_or(held)))) {
+        (Err(error), _) => Err(error),
+        _ if is_mute => {
+            tracing::info!(
+                "starting PostgreSQL as the primary: as a standby it accepts no connections \
+                 without more WAL"
+            );
+            database.lay_anchor(anchor.as_ref()).await;
+            database.promote_mute(timeline, &settings).await
+        }
+        (Ok(()), Some(from)) => {
+            let what = if anew.is_some() { "lower settings" } else { "the anchor slot" };
+            tracing::info!(%from, "restarting PostgreSQL to promote it with {what}");
+            database.promote_anew(from, timeline, &settings, anchor.as_ref()).await
+        }
+        (Ok(()), None) => database.promote(timeline, settings).await,
+    };
+    match promoted {
+        Ok(promoted) => {
+            winner.promoted(promoted).await;
+            Outcome::Promoted { term, promoted }
+        }
+        Err(e) => {
+            // Otherwise the server might still finish its promotion later.
+            database.server.stop(Mode::Immediate).await;
+            Outcome::NotPromoted { term, why: e.to_string() }
+        }
+    }
+}

@@ -8,6 +8,8 @@ use anyhow::Result;
 
 use crate::check::{production, sources};
 
+mod layers;
+
 /// A line for each folder on a cycle: `crate/folder:` and the folders that it imports on one.
 const KNOWN: &str = include_str!("cycles.txt");
 
@@ -23,7 +25,7 @@ pub fn problems(dir: &Path) -> Result<Vec<String>> {
         let cycles = on_cycles(&imports(&path.join("src"))?).into_iter();
         found.extend(cycles.map(|((from, to), file)| ((format!("{name}/{from}"), to), file)));
     }
-    Ok(differences(&found, KNOWN))
+    Ok([differences(&found, KNOWN), layers::problems(&dir.join("agent/src"))?].concat())
 }
 
 fn differences(found: &Imports, known: &str) -> Vec<String> {

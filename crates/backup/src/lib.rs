@@ -13,6 +13,19 @@
 //! An archiver that sends several segments at once holds up to 64 MB of them.
 //!
 //! The format is a contract: `README.txt` in each archive restores it with a shell, `tar`, `zstd` and `age`.
+//!
+//! # Where to start reading
+//!
+//! Paths with `src/` are below `crates/`, and the others are in this crate.
+//!
+//! - Where a restore begins and ends: `quorate/src/cli/restore/source.rs` → `plan.rs` →
+//!   `wal/src/search.rs`
+//! - Which of a database's folders is the newest: `quorate/src/cli/restore/folders.rs` →
+//!   `quorate/src/cli/archive/succession.rs` → `core/src/backup/succession.rs`
+//! - An interrupted restore: `quorate/src/cli/restore/server.rs` →
+//!   `agent/src/features/backup/resume.rs` → `journal.rs`
+//! - A cluster from an archive: `quorate/src/cli/from_archive.rs`
+//! - Restore in place: `quorate/src/cli/replace.rs` → `core/src/authority/replacement.rs`
 
 pub mod limits;
 pub mod tables;

@@ -6,6 +6,12 @@
 //! | `quorate_subscription` | publications, slots, and the comparisons |
 //! | `quorate_agent::features::slots` | the copy's slot on standbys, because the document adopts it |
 //! | `quorate_agent::features::subscriptions` | an exception for a copy's own subscription |
+//!
+//! # Where to start reading
+//!
+//! Paths with `src/` are below `crates/`, and the others are in this crate.
+//!
+//! - Copies of tables: `core/src/copies.rs` → `lib.rs` → `switch.rs` → `rules.rs`
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

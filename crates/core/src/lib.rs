@@ -2,6 +2,13 @@
 //!
 //! All functions are pure: no IO, no clock, no randomness, no async, no logging.
 //! The same functions run in production, in the model checker and in the simulator.
+//!
+//! # Where to start reading
+//!
+//! Paths with `src/` are below `crates/`, and the others are in this crate.
+//!
+//! - Which features combine: `combinations.rs`
+//! - Compatibility with older releases: `compatibility.rs` → `agent/src/node/older_releases.rs`
 
 // Names, units and text that all topics use.
 pub mod because;

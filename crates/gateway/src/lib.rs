@@ -9,6 +9,34 @@
 //! Clients log in with the password hashes that PostgreSQL stores. Rows are passed on unparsed.
 //! Invariant (R12): a response leaves its server's node only if the [`Gate`] lets it, asked *after*
 //! PostgreSQL produced the response.
+//!
+//! # Where to start reading
+//!
+//! Paths with `src/` are below `crates/`, and the others are in this crate.
+//!
+//! - Commits that lack a quorum: `postgres/src/log_pipe.rs` → `agent/src/term/visible_commits.rs` →
+//!   `pool/fence.rs`; `relay/quorum_wait.rs`
+//! - Transactions and the state that they leave: `transaction/mod.rs` → `session/cleanup.rs` →
+//!   `session/checkout.rs`
+//! - What a statement can reach: `catalog/mod.rs` → `catalog/graph.rs`, `catalog/source.rs`; after
+//!   DDL, `wal/src/definitions.rs` → `replication/src/journal.rs` → `worker/catalog_reads.rs` →
+//!   `session/catalog_changes.rs`
+//! - Fresh reads: `core/src/fresh.rs` → `replication/src/commits.rs` → `routing/fresh.rs` →
+//!   `routing/writer_only.rs`; in blocks, `session/deferred_block.rs`
+//! - Logins: `core/src/gateway/access.rs` decides, `listener/authentication.rs` asks;
+//!   `server/src/tls.rs`, `server/src/ldap.rs`, `server/src/ports.rs`.
+//!   `server/src/take_over/access.rs` translates `pg_hba.conf`
+//! - `pg_cancel_backend` with a client's ID: `relay/prelude.rs` → `relay/stand_in.rs` →
+//!   `worker/signal.rs`
+//! - A gateway far from the writer: `worker/setup.rs` → `pool/server/ahead.rs`; `nodes/lookups.rs`,
+//!   `nodes/spares.rs`; `listener/pass_over.rs`
+//! - Lost servers: `session/interrupted.rs` → `failover/server_lost.rs`, `failover/closing.rs` →
+//!   `session/lost_transactions.rs`; `session/unlogged_tables.rs`
+//! - Work that outlives its writer: `relay/continuity.rs`, `transaction/block_reads.rs` →
+//!   `failover/read_only_block.rs`, `failover/single_write.rs` → `session/interrupted/`
+//! - The budget of connections: `budget.rs` → `worker/evict.rs`; `server/src/world/budget.rs`
+//! - A statement that crashes its server: `postgres/src/crashes.rs` → `failover/crash.rs`
+//! - Replication clients: `session/wal_client.rs` → `replication/wal_sender.rs`
 
 mod budget;
 mod catalog;

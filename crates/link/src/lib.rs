@@ -12,6 +12,13 @@
 //! ```text
 //! dial ──TCP──TLS 1.3, ALPN = kind──▶ Listener ──greeting──▶ Arrival::Node { peer, kind, stream }
 //! ```
+//!
+//! # Where to start reading
+//!
+//! Paths with `src/` are below `crates/`, and the others are in this crate.
+//!
+//! - Streams between nodes: `server.rs` → `server/src/link_port.rs`
+//! - Host names: `resolver.rs` → `server/src/subsystems/host_names.rs`
 
 pub mod clock;
 pub mod frame;

@@ -7,6 +7,12 @@
 //!   Server (own thread) ──spawns──▶ postgres ──▶ <run_dir>/.s.PGSQL.5432 ◀── Admin (SQL)
 //!                                      └─walreceiver─▶ <relay_dir>/.s.PGSQL.5432 (made elsewhere)
 //! ```
+//!
+//! # Where to start reading
+//!
+//! Paths with `src/` are below `crates/`, and the others are in this crate.
+//!
+//! - Progress, and time limits of long steps: `work.rs`, `core/src/progress.rs`
 
 pub mod anchor;
 pub mod group_sockets;

@@ -16,6 +16,13 @@
 //! second link to each standby ([`send_early_wal`], [`store_early_wal`]).
 //!
 //! This crate knows neither TLS nor consensus: its callers pass streams, terms and rules.
+//!
+//! # Where to start reading
+//!
+//! Paths with `src/` are below `crates/`, and the others are in this crate.
+//!
+//! - The overlapped flush: `core/src/overlap.rs` → `early_reader.rs` → `tail_link.rs` →
+//!   `postgres/src/tail.rs`; in elections, `agent/src/database/tail.rs`
 
 pub mod aggregator;
 pub mod ceiling;

@@ -2,6 +2,23 @@
 //!
 //! The crate wires the agent, the gateway and the subsystems together. It decides nothing about
 //! the writer or about commits: `core` does.
+//!
+//! # Where to start reading
+//!
+//! Paths with `src/` are below `crates/`, and the others are in this crate.
+//!
+//! - `quorate clients`: `routes/clients.rs` → `gateway/src/worker/clients.rs`,
+//!   `api/src/clients/merge.rs`; after a new password, `gateway/src/worker/former_passwords.rs`
+//! - Hidden values on the web port: `page/redaction.rs` → `hidden_values.rs`
+//! - A start from a list of peers: `peers.rs` → `peers/wait.rs`, `peers/admit.rs` →
+//!   `peers/decide.rs`; `quorate/src/cli/start/origin.rs`
+//! - Probes for load balancers: `probes.rs` → `world/reach.rs` → `core/src/gateway/cut_off.rs`
+//! - Taking over a server, and handing it back: `take_over.rs` → `take_over/survey.rs`,
+//!   `take_over/debian.rs`; `hand_back.rs`
+//! - A new CA: `core/src/state/ca.rs` → `subsystems/ca/rotation.rs` → `subsystems/ca/own.rs`,
+//!   `subsystems/ca/linked.rs`; `link/src/open_streams.rs`
+//! - A drain, and a stop: `drain.rs` → `gateway/src/worker/drain.rs`, `agent/src/term/drain.rs`
+//! - Drills: `drill/`
 
 mod clock_sync;
 pub mod config;

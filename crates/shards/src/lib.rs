@@ -15,6 +15,12 @@
 //! | `quorate_agent::features::subscriptions` | an exception for the subscriptions of Citus's moves |
 //! | `quorate_postgres::group_sockets` | the socket of each group |
 //! | `quorate_server::world` | a worker's pool rule |
+//!
+//! # Where to start reading
+//!
+//! Paths with `src/` are below `crates/`, and the others are in this crate.
+//!
+//! - Shards: `core/src/shards.rs` → `lib.rs` → `relay.rs`, `join.rs`
 
 use std::sync::Arc;
 

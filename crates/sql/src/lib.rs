@@ -5,6 +5,11 @@
 //!           │               └─▶ OwnerSession     the rows of a user's table
 //!           └─▶ log_in ─▶ LoggedIn     a raw connection, for replication
 //! ```
+//!
+//! # Where to start reading
+//!
+//! - Certificates of other servers: `tls.rs` → `tls/chain.rs`, `tls/host_name.rs`,
+//!   `tls/restrictions.rs`
 
 mod conninfo;
 mod error;

@@ -14,6 +14,13 @@
 //! - An open stream's slot moves only to positions that the consumer has confirmed.
 //! - No event leaves before a commit set holds its WAL.
 //! - A token is rejected unless the slot still has every change after it.
+//!
+//! # Where to start reading
+//!
+//! Paths with `src/` are below `crates/`, and the others are in this crate.
+//!
+//! - Change streams: `server/src/subsystems/streams/consumers.rs` → `reader.rs` → `pump.rs`;
+//!   `keeper.rs` → `catalog.rs`
 
 mod catalog;
 mod changes;

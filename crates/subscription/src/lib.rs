@@ -11,6 +11,13 @@
 //!
 //! Every step can be repeated after a crash. The crate decides nothing: which side takes writes is
 //! in the cluster's replicated state.
+//!
+//! # Where to start reading
+//!
+//! Paths with `src/` are below `crates/`, and the others are in this crate.
+//!
+//! - Comparison of definitions: `logical/src/inventory/objects.sql` →
+//!   `logical/src/inventory/difference.rs` → `schemas.rs`; of roles, `roles.rs`
 
 pub mod after_rows;
 pub mod applicable;

@@ -11,6 +11,16 @@
 //! copy rejects requests with an older layout number. A delete is forgotten only when all copies
 //! hold it. A copy that may have lost a confirmed write fetches its items again before it counts.
 //! `docs/decisions/0017-quorum-tables.md` gives the reasons.
+//!
+//! # Where to start reading
+//!
+//! Paths with `src/` are below `crates/`, and the others are in this crate.
+//!
+//! - Quorum tables: `server/src/subsystems/tables.rs` → `lib.rs`, `core/src/tables.rs`
+//! - Their indexes: `api/indexes.rs` → `coordinator/index.rs` → `replica/indexes.rs`,
+//!   `upkeep/backfill.rs`
+//! - Their backups and restores: `agent/src/features/backup/tables.rs`,
+//!   `server/src/subsystems/tables/restore.rs` → `backup/src/tables.rs`, `api/transfer.rs`
 
 mod api;
 mod cluster;

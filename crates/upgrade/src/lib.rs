@@ -9,6 +9,14 @@
 //!
 //! The loop is not `quorate_agent::node::records`, because it must stop the spare and release
 //! clients after a cancellation.
+//!
+//! # Where to start reading
+//!
+//! Paths with `src/` are below `crates/`, and the others are in this crate.
+//!
+//! - Major upgrades: `core/src/upgrade.rs` → `lib.rs` → `head.rs` → `rules.rs`,
+//!   `postgres/src/spare.rs`
+//! - Consumers in an upgrade: `consumers.rs`, `subscriptions.rs`; `core/src/stream_breaks.rs`
 
 use std::sync::Arc;
 

@@ -13,8 +13,7 @@ use quorate_sql::{Conninfo, Error, Session};
 use quorate_subscription::catalogs;
 
 use crate::context::{CONNECTING, CopyJobs, here, put, tables};
-use crate::obstacles;
-use crate::rehearsal;
+use crate::{obstacles, rehearsal};
 
 const RESOLVE: &str = "
     SELECT c.oid::regclass::text FROM parse_ident($1) parts, pg_class c JOIN pg_namespace n ON n.oid = relnamespace
@@ -125,7 +124,7 @@ pub async fn start(
     if checked.obstacles.is_empty() {
         let Checked { obstacles, notes } = if is_whole {
             let work = rehearsal::of_move_in(database, (&other, &here), &login, &ask.database);
-            quorate_agent::rehearsal::rehearse(database, Box::pin(work)).await?
+            quorate_agent::database::rehearsal::rehearse(database, Box::pin(work)).await?
         } else {
             Box::pin(rehearsal::of_copy_out(database, (&here, &other), &chosen, &ask.database))
                 .await?

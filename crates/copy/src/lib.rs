@@ -4,8 +4,14 @@
 //! |---|---|
 //! | [`quorate_core::copies`] | the record, and the rule that only one side takes writes |
 //! | `quorate_subscription` | publications, slots, and the comparisons |
-//! | `quorate_agent::slots` | the copy's slot on standbys, because the document adopts it |
-//! | `quorate_agent::subscriptions` | an exception for a copy's own subscription |
+//! | `quorate_agent::features::slots` | the copy's slot on standbys, because the document adopts it |
+//! | `quorate_agent::features::subscriptions` | an exception for a copy's own subscription |
+//!
+//! # Where to start reading
+//!
+//! Paths with `src/` are below `crates/`, and the others are in this crate.
+//!
+//! - Copies of tables: `core/src/copies.rs` → `lib.rs` → `switch.rs` → `rules.rs`
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -14,7 +20,7 @@ use std::time::Duration;
 
 use quorate_agent::database::Database;
 use quorate_agent::node::Node;
-use quorate_agent::records::{Job, RecordWork, keep_running};
+use quorate_agent::node::records::{Job, RecordWork, keep_running};
 use quorate_core::Term;
 use quorate_core::copies::{TableCopy, Task};
 use quorate_sql::Error;

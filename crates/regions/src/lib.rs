@@ -18,6 +18,13 @@
 //! - With whole schemas, all regions run the same schema changes in the same order, and no row is
 //!   applied before a change that its region had. See [`rules::migration`].
 //! - Every rejected change has a row in `quorate.conflict`.
+//!
+//! # Where to start reading
+//!
+//! - The start on a writer: `crates/agent/src/features/regions.rs`
+//! - The SQL: `schema/functions.rs` → `schema/sql/`; its tables, `schema/migrations.rs`
+//! - A region's join: `peers/join.rs` → `schema/sql/join/`, `schema/sql/rights/roles.sql`;
+//!   `upkeep/bulk.rs` → `schema/sql/join/derived.sql`
 
 mod apply;
 mod error;

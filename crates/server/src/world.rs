@@ -14,8 +14,10 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use quorate_agent::Node;
-use quorate_agent::visible_commits::{VisibleCommits, replicate_wal};
+use quorate_agent::features::follow::Following;
+use quorate_agent::features::slots::Slots;
+use quorate_agent::term::visible_commits::{VisibleCommits, replicate_wal};
+use quorate_agent::{Agent, Node};
 use quorate_core::authority::{Authority, Phase};
 use quorate_core::contract::Action;
 use quorate_core::coordinator::Peer;
@@ -58,6 +60,8 @@ type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// Implements [`quorate_gateway::World`] for a running node.
 pub(crate) struct Cluster {
     node: Arc<Node>,
+    following: Arc<Following>,
+    slots: Arc<Slots>,
     view: RwLock<Arc<View>>,
     changes: watch::Sender<u64>,
     marks: Mutex<WalEnds>,
@@ -84,15 +88,18 @@ struct WalEnds {
 
 impl Cluster {
     /// Starts to keep the view up to date.
-    pub(crate) fn follow(node: &Arc<Node>, forming: Option<Arc<Forming>>) -> Arc<Self> {
+    pub(crate) fn follow(agent: &Agent, forming: Option<Arc<Forming>>) -> Arc<Self> {
+        let node = &agent.node;
         let cluster = Arc::new(Self {
             node: Arc::clone(node),
+            following: Arc::clone(&agent.following),
+            slots: Arc::clone(&agent.slots),
             view: RwLock::default(),
             changes: watch::Sender::new(0),
             marks: Mutex::default(),
             senders: Arc::new(Semaphore::new(quorate_gateway::limits::REPLICATION_MAX)),
             budget: budget::start(node),
-            reach: Reach::new(Arc::clone(node)),
+            reach: Reach::new(Arc::clone(node), Arc::clone(&agent.symptoms)),
             runtime: tokio::runtime::Handle::current(),
             forming,
             lookups: Lookups::default(),
@@ -134,7 +141,9 @@ impl Cluster {
             drop(current);
             self.changes.send_modify(|n| *n += 1);
         }
-        quorate_agent::drain::report(&self.node, |status| status.holds_clients = holds_clients);
+        quorate_agent::term::drain::report(&self.node, |status| {
+            status.holds_clients = holds_clients
+        });
     }
 
     fn writer_seeks_quiet(&self) -> bool {
@@ -207,7 +216,7 @@ impl Cluster {
                 .map(|it| quorate_gateway::Token { term: it.term, lsn: it.lsn }),
             full: writer.and_then(|writer| self.full(writer)),
             broken_slots: broken_slots(&state),
-            unjudged_slots: Arc::new(quorate_agent::slots::unjudged(&state)),
+            unjudged_slots: Arc::new(quorate_agent::features::slots::unjudged(&state)),
             consumers_wait: self.consumers_wait(authority, &document),
             region_database: document.regions.database.as_deref().map(Into::into),
             wanted: Arc::new(wanted),
@@ -263,7 +272,7 @@ impl Cluster {
     fn full(&self, writer: Writer) -> Option<Arc<str>> {
         let parts = &self.node.parts;
         let disk = match writer.here {
-            true => self.node.slots.disk()?,
+            true => self.slots.disk()?,
             false => parts.health.status_of(writer.node)?.disk?,
         };
         (disk.level == DiskLevel::Full)
@@ -347,7 +356,7 @@ fn silence(peer: &Peer, now: Moment) -> Duration {
 
 /// Slots with a gap that nobody has closed, each with a sentence about the gap.
 fn broken_slots(state: &State) -> Arc<BTreeMap<String, String>> {
-    let gaps = quorate_agent::slots::gaps(state).into_iter();
+    let gaps = quorate_agent::features::slots::gaps(state).into_iter();
     Arc::new(gaps.map(|(name, gap)| (name, format!("{}.", gap.because.sentence))).collect())
 }
 
@@ -430,7 +439,7 @@ impl quorate_gateway::World for Cluster {
                 );
             }
             let database = self.node.parts.database.as_ref();
-            if !sure && !database.is_some_and(|d| d.has_replayed_all()) {
+            if !sure && !database.is_some_and(|d| d.probes.has_replayed_all()) {
                 let text = "this node has WAL left to replay, so its passwords may be old";
                 return Err(text.to_owned());
             }

@@ -1,7 +1,7 @@
 //! Brings a stream's publication and slot to the stage of its record. Each step can be repeated.
 
 use postgres_protocol::escape::escape_identifier;
-use quorate_agent::slots::{carriers, unjudged};
+use quorate_agent::features::slots::{carriers, unjudged};
 use quorate_core::contract::Action;
 use quorate_core::slots::{GapCause, Kept, Slot, carries_nothing};
 use quorate_core::state::State;
@@ -115,7 +115,8 @@ async fn await_standbys(feed: &Feed) {
     loop {
         let state = node.parts.consensus.state();
         let document = state.document();
-        let carried = carriers(node, &document).remove(&feed.stream.slot()).unwrap_or_default();
+        let carried =
+            carriers(&feed.slots, &document).remove(&feed.stream.slot()).unwrap_or_default();
         let is_heard = |it| node.parts.health.silence_of(it).is_some_and(|it| it < LOOK_MAX);
         let present = || state.data_nodes().filter(|it| *it == node.parts.me || is_heard(*it));
         let is_awaited = |standby: NodeId| {

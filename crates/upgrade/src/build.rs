@@ -3,8 +3,8 @@
 //! The slots exist before the copy begins. The copy's promotion then gives the exact position from which
 //! each subscription continues.
 
-use quorate_agent::progress::failed;
-use quorate_agent::spare::Spare;
+use quorate_agent::database::spare::Spare;
+use quorate_agent::shared::progress::failed;
 use quorate_core::copies::Fingerprints;
 use quorate_core::upgrade::PREFIX;
 use quorate_core::{Lsn, Term, TimelineId};
@@ -52,7 +52,7 @@ pub(crate) async fn build(context: &Context<'_>, term: Term) -> Result<(), Error
             progress.step(format!("running pg_upgrade: {}", step.trim()));
         }
     };
-    let settings = database.spare_settings(None);
+    let settings = database.config.spare_settings(None);
     spare::upgrade((&old.options, &new.options), &superuser, &settings, on_line)
         .await
         .map_err(failed)?;

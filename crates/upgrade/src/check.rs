@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use quorate_agent::database::Database;
-use quorate_agent::follow::is_older;
+use quorate_agent::features::follow::{Following, is_older};
 use quorate_agent::node::Node;
-use quorate_agent::progress::failed;
+use quorate_agent::shared::progress::failed;
 use quorate_api::upgrade::{BeginUpgradeRequest, HostNeeds};
 use quorate_core::because::list;
 use quorate_core::combinations::{self, Checked, Operation, Use};
@@ -181,9 +181,11 @@ async fn of_database(
 pub async fn on_host(database: &Database, needs: &HostNeeds) -> Vec<String> {
     let HostNeeds { major, bytes, libraries, extensions } = needs;
     let found = async {
-        let spare =
-            quorate_postgres::spare::server(&database.options, database.programs(*major).await?)?;
-        let parameters = &database.spare_settings(None).parameters;
+        let spare = quorate_postgres::spare::server(
+            &database.options,
+            database.spares.programs(*major).await?,
+        )?;
+        let parameters = &database.config.spare_settings(None).parameters;
         lacks(&spare, &Needs { bytes: *bytes, libraries, extensions, parameters }).await
     };
     found.await.unwrap_or_else(|error| vec![failed(error).to_string()])
@@ -195,7 +197,7 @@ pub async fn on_host(database: &Database, needs: &HostNeeds) -> Vec<String> {
 /// If the rehearsal itself cannot run.
 pub async fn rehearse(database: &Database, major: u32) -> Result<Checked, Error> {
     let work = Box::pin(crate::rehearsal::rehearse(database, major));
-    quorate_agent::rehearsal::rehearse(database, work).await.map_err(|why| {
+    quorate_agent::database::rehearsal::rehearse(database, work).await.map_err(|why| {
         Error::Refused(format!("cannot rehearse the upgrade: {why}. Or add --no-rehearsal"))
     })
 }
@@ -211,7 +213,7 @@ pub async fn settings_of_spare(
     all: &BTreeMap<String, String>,
 ) -> Result<(), Error> {
     let (_, major) = upgrade.majors();
-    let programs = database.programs(major).await.map_err(failed)?;
+    let programs = database.spares.programs(major).await.map_err(failed)?;
     let spare = quorate_postgres::spare::server(&database.options, programs).map_err(failed)?;
     let refuse = |what: String| {
         Err(Error::Refused(format!(
@@ -233,10 +235,16 @@ pub async fn settings_of_spare(
 }
 
 /// Fails if the writer has something that a switch would break.
-pub(crate) async fn at_switch(node: &Node, writer: &Session) -> Result<(), Error> {
+pub(crate) async fn at_switch(
+    node: &Node,
+    following: &Following,
+    writer: &Session,
+) -> Result<(), Error> {
     let mut found = combines(node, writer, Operation::SwitchVersion).await?;
     found.obstacles.extend(writer.list::<String>(JOBS, &[]).await?);
-    for follower in node.parts.consensus.state().lead.partners().filter(|it| is_older(node, it)) {
+    for follower in
+        node.parts.consensus.state().lead.partners().filter(|it| is_older(following, it))
+    {
         found.obstacles.push(format!("upgrade Quorate in cluster {} first", follower.id));
     }
     found.refusal().map_err(Error::Refused)

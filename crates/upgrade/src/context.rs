@@ -2,10 +2,13 @@
 
 use std::sync::{Mutex, PoisonError};
 
+use quorate_agent::Agent;
 use quorate_agent::database::Database;
+use quorate_agent::database::spare::Spare;
+use quorate_agent::features::backup::Backups;
+use quorate_agent::features::follow::Following;
 use quorate_agent::node::Node;
-use quorate_agent::progress::{Progress, failed};
-use quorate_agent::spare::Spare;
+use quorate_agent::shared::progress::{Progress, failed};
 use quorate_core::state::Change;
 use quorate_core::upgrade::Upgrade;
 use quorate_core::{Because, Moment, Term};
@@ -27,6 +30,8 @@ pub struct UpgradeProgress {
 /// One node in one round of an upgrade.
 pub(crate) struct Context<'a> {
     pub(crate) node: &'a Node,
+    pub(crate) backups: &'a Backups,
+    pub(crate) following: &'a Following,
     pub(crate) database: &'a Database,
     pub(crate) upgrade_progress: &'a UpgradeProgress,
     pub(crate) progress: &'a Progress,
@@ -55,19 +60,22 @@ impl UpgradeProgress {
 
 impl<'a> Context<'a> {
     pub(crate) async fn new(
-        node: &'a Node,
+        agent: &'a Agent,
         database: &'a Database,
         upgrade_progress: &'a UpgradeProgress,
         upgrade: &'a Upgrade,
     ) -> Result<Self, Error> {
         let (serves, other) = upgrade.majors();
-        let spare = Spare::new(database, database.programs(other).await.map_err(failed)?).await?;
+        let spare =
+            Spare::new(database, database.spares.programs(other).await.map_err(failed)?).await?;
         let own = Server::local(
             format!("PostgreSQL {serves}"),
             database.admin.superuser_login("postgres"),
         );
         Ok(Self {
-            node,
+            node: &agent.node,
+            backups: &agent.backups,
+            following: &agent.following,
             database,
             upgrade_progress,
             progress: &upgrade_progress.steps,

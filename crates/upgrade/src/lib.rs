@@ -7,14 +7,23 @@
 //! | `quorate_agent::database` | the exchange of both directories before that term's election |
 //! | `quorate_postgres::spare` | the spare's directories, and `pg_upgrade` |
 //!
-//! The loop is not `quorate_agent::records`, because it must stop the spare and release clients after
-//! a cancellation.
+//! The loop is not `quorate_agent::node::records`, because it must stop the spare and release
+//! clients after a cancellation.
+//!
+//! # Where to start reading
+//!
+//! Paths with `src/` are below `crates/`, and the others are in this crate.
+//!
+//! - Major upgrades: `core/src/upgrade.rs` → `lib.rs` → `head.rs` → `rules.rs`,
+//!   `postgres/src/spare.rs`
+//! - Consumers in an upgrade: `consumers.rs`, `subscriptions.rs`; `core/src/stream_breaks.rs`
 
 use std::sync::Arc;
 
+use quorate_agent::Agent;
 use quorate_agent::database::Database;
 use quorate_agent::node::Node;
-use quorate_agent::progress::failed;
+use quorate_agent::shared::progress::failed;
 use quorate_core::Term;
 use quorate_core::node::Data;
 use quorate_core::state::State;
@@ -47,10 +56,11 @@ mod subscriptions;
 mod switch;
 
 /// Runs until the process ends.
-pub async fn run(node: Arc<Node>, upgrade_progress: Arc<UpgradeProgress>) {
+pub async fn run(agent: Arc<Agent>, upgrade_progress: Arc<UpgradeProgress>) {
+    let node = &agent.node;
     let Some(database) = node.parts.database.clone() else { return };
     let resume = subscriptions::resume(
-        Arc::clone(&node),
+        Arc::clone(node),
         Arc::clone(&database),
         Arc::clone(&upgrade_progress),
     );
@@ -62,23 +72,24 @@ pub async fn run(node: Arc<Node>, upgrade_progress: Arc<UpgradeProgress>) {
         let state = Arc::clone(&changes.borrow_and_update());
         let has_work = state.upgrade.is_some()
             || !quorate_postgres::spare::leftovers(&database.options).is_empty();
-        quorate_agent::rehearsal::clean_up(&database).await;
+        quorate_agent::database::rehearsal::clean_up(&database).await;
         // An old state could take the only current data for a leftover.
         if has_work && let Ok(state) = node.parts.consensus.read().await {
             let done = match followed(&state) {
                 Some(upgrade) => {
-                    Box::pin(keep_spare(&node, &database, &upgrade_progress, &state, upgrade)).await
+                    Box::pin(keep_spare(&agent, &database, &upgrade_progress, &state, upgrade))
+                        .await
                 }
                 None => {
                     upgrade_progress.steps.step("removing unused slots and files");
-                    Box::pin(clean_up(&node, &database, &state, &mut cleaned)).await
+                    Box::pin(clean_up(node, &database, &state, &mut cleaned)).await
                 }
             };
             upgrade_progress.steps.problem(done.err().map(|error| error.to_string()));
         }
         let term = node.serves(&state).filter(|_| state.authority.inherited.is_some());
         let is_due = term.is_some() && term != inspected && state.upgrade.is_none();
-        if is_due && Box::pin(end_inherited(&node, &database)).await.is_ok() {
+        if is_due && Box::pin(end_inherited(node, &database)).await.is_ok() {
             inspected = term;
         }
         let may_be_due = state.authority.inherited.is_some()
@@ -104,24 +115,24 @@ fn stream_of(state: &State) -> Option<(u64, u32, Term, Option<Term>)> {
 
 /// Runs the spare until the next switch or change of writer, or until the upgrade ends.
 async fn keep_spare(
-    node: &Node,
+    agent: &Agent,
     database: &Database,
     upgrade_progress: &UpgradeProgress,
     state: &State,
     upgrade: &Upgrade,
 ) -> Result<(), Error> {
-    let turn = database.spare_turn.lock().await;
-    if database.is_other_version() {
+    let turn = database.spares.turn.lock().await;
+    if database.directory.is_other_version() {
         return Ok(());
     }
-    let context = Context::new(node, database, upgrade_progress, upgrade).await?;
+    let context = Context::new(agent, database, upgrade_progress, upgrade).await?;
     let stream = stream_of(state);
     let is_over = |now: &State| stream_of(now) != stream;
     let work = async {
         loop {
             if upgrade.is_interrupted(&state.authority) {
                 Box::pin(resume::attempt(&context)).await;
-            } else if upgrade.head == node.parts.me {
+            } else if upgrade.head == agent.node.parts.me {
                 Box::pin(head::attempt(&context)).await;
             } else {
                 let Err(error) = Box::pin(standby::follow(&context)).await;
@@ -132,7 +143,7 @@ async fn keep_spare(
     };
     tokio::select! {
         biased;
-        () = node.state_is(is_over) => {}
+        () = agent.node.state_is(is_over) => {}
         () = work => {}
     }
     upgrade_progress.set_ready(None);
@@ -152,7 +163,7 @@ async fn clean_up(
 ) -> Result<(), Error> {
     let is_done =
         state.upgrade.as_ref().is_some_and(|it| Some(it.revision) == *cleaned && !it.is_ending);
-    if is_done || database.data() != Data::Ready || database.status().is_none() {
+    if is_done || database.directory.data() != Data::Ready || database.status().is_none() {
         return Ok(());
     }
     let server = Server::local("PostgreSQL", database.admin.superuser_login("postgres"));
@@ -160,7 +171,7 @@ async fn clean_up(
     subscription::drop_slots(&admin, PREFIX, &[]).await?;
     let Some(upgrade) = &state.upgrade else {
         // An upgrade may have begun since the state was read.
-        let _turn = database.spare_turn.lock().await;
+        let _turn = database.spares.turn.lock().await;
         if node.parts.consensus.state().upgrade.is_none() {
             for leftover in quorate_postgres::spare::leftovers(&database.options) {
                 quorate_postgres::spare::discard(&leftover).await.map_err(failed)?;

@@ -42,7 +42,7 @@ fn planned(api: &Api, drill: Drill) -> Result<Plan, Problem> {
     let document = api.node.parts.consensus.state().document();
     let combines = api.node.check_operation(Operation::of_drill(drill), None).refusal();
     combines
-        .and_then(|()| plan::plan(drill, &api.node.status(), &document))
+        .and_then(|()| plan::plan(drill, &api.agent.status(), &document))
         .map_err(|why| refused(format!("the drill {drill} cannot run now: {why}")))
 }
 
@@ -166,5 +166,5 @@ async fn clear(api: Api, (): ()) -> Reply<ClearDrill> {
 }
 
 async fn canary(api: Api, (): ()) -> Reply<CommitCanary> {
-    quorate_agent::backup::canary(&api.node).await.map_err(refused)
+    quorate_agent::features::backup::canary(&api.node).await.map_err(refused)
 }

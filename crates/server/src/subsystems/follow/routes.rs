@@ -1,8 +1,8 @@
 //! Routes for changes of the lead.
 
-use quorate_agent::follow::call::{self, Ask, call, pair, unexpected, with_token};
-use quorate_agent::follow::foreign;
-use quorate_agent::follow::login::Login;
+use quorate_agent::features::follow::call::{self, Ask, call, pair, unexpected, with_token};
+use quorate_agent::features::follow::foreign;
+use quorate_agent::features::follow::login::Login;
 use quorate_api::Empty;
 use quorate_api::follow::{
     Follow, FollowRequest, FollowerCopy, FollowerName, ForgetFollower, Lead, LeadRequest,
@@ -28,14 +28,14 @@ pub(super) fn routes() -> Routes {
 
 async fn lead(api: Api, ask: LeadRequest) -> Reply<Lead> {
     // A caller that disconnects after the other cluster has stopped must not leave both idle.
-    let attempt = tokio::spawn(async move { Box::pin(attempt(&api.node, ask)).await });
+    let attempt = tokio::spawn(async move { Box::pin(attempt(&api.agent, ask)).await });
     attempt.await.map_err(|e| unavailable(e.to_string()))?
 }
 
 async fn give_back(api: Api, (): ()) -> Reply<ReturnLead> {
     let state = current(&api.node).await?;
     let partner = state.lead.partner().ok_or_else(|| refused("no cluster follows this one"))?;
-    let Some((_, address)) = api.node.following.remote_status(partner) else {
+    let Some((_, address)) = api.agent.following.remote_status(partner) else {
         return waiting([format!("cannot reach cluster {}", partner.id)]);
     };
     match call(&address, partner, Ask::TakeBack)
@@ -49,7 +49,7 @@ async fn give_back(api: Api, (): ()) -> Reply<ReturnLead> {
 }
 
 async fn copy(api: Api, (): ()) -> Reply<FollowerCopy> {
-    quorate_agent::follow::own_copy(&api.node).await.map_err(refused)
+    quorate_agent::features::follow::own_copy(&api.agent.following).await.map_err(refused)
 }
 
 async fn forget(api: Api, (): ()) -> Reply<ForgetFollower> {

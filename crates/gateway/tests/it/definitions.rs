@@ -147,7 +147,11 @@ async fn a_statement_pays_only_for_the_state_that_it_can_leave(mode: Mode) -> Re
         raw.exchange(Say::new().sync()).await?;
         let last =
             door.value(&format!("SELECT query FROM pg_stat_activity WHERE pid = {pid}")).await?;
-        assert_eq!(["pg_locks", "pg_settings"].map(|view| last.contains(view)), scans, "{sql}");
+        assert_eq!(
+            ["pg_lock_status", "pg_show_all_settings"].map(|it| last.contains(it)),
+            scans,
+            "{sql}"
+        );
     }
     Ok(())
 }

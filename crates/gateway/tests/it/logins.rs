@@ -403,7 +403,7 @@ async fn a_late_cancel_request_hits_no_query_of_the_gateway(mode: Mode) -> Resul
     .await;
     // The gateway's own query takes as long as this lock is held.
     let admin = door.admin().await?;
-    admin.batch_execute("BEGIN; LOCK pg_cursors").await?;
+    admin.batch_execute("BEGIN; LOCK pg_depend").await?;
     raw.ask("COMMIT").await?.ok();
     assert!(raw.is_silent().await);
     door.cluster.cancels.send_replace(true);

@@ -346,7 +346,7 @@ async fn notifications_that_come_during_a_query_of_the_gateway_are_kept(mode: Mo
     a.ask("LISTEN news").await?.ok();
     let (admin, other) = (door.admin().await?, door.admin().await?);
     for item in ["one", "two"] {
-        admin.batch_execute("BEGIN; LOCK TABLE pg_catalog.pg_cursors").await?;
+        admin.batch_execute("BEGIN; LOCK TABLE pg_catalog.pg_depend").await?;
         a.ask("DO $$ BEGIN END $$").await?.ok();
         door.in_server("wait_event_type = 'Lock'").await;
         other.batch_execute(&format!("NOTIFY news, '{item}'")).await?;

@@ -87,16 +87,16 @@ pub async fn log_end(
     let timeline = timelines::held(&options.data_dir, Lsn(u64::MAX), bytes)?;
     let forked = timelines::forks(&options.data_dir, timeline)?.last().map(|(_, at)| *at);
     let known = control.redo.max(control.min_recovery_end).max(forked.unwrap_or_default());
+    let newest = timelines::newest_segment(&options.data_dir, bytes)?;
+    let last = timelines::segment_number(&newest, bytes).unwrap_or_default();
     // A record ends at `known`, perhaps the last one. This record may have begun a few segments
     // before.
     for segment in (0..=known.0.saturating_sub(1) / bytes).rev() {
-        let mut command = tool::command(options, "pg_waldump");
-        command.arg("--quiet").arg("--path").arg(options.data_dir.join("pg_wal"));
-        command.arg(format!("--timeline={timeline}"));
-        command.arg(format!("--start={}", Lsn(segment * bytes)));
+        let command = waldump(options, &["--quiet".to_owned()], timeline, [segment, last], bytes);
         let outcome = tool::run(command, None, |_| {}).await?;
         if !outcome.output.contains("could not find a valid record") {
-            let end = end_in(&outcome.output, bytes).filter(|end| *end >= known);
+            let full = outcome.status.success().then_some(Lsn((last + 1) * bytes));
+            let end = full.or_else(|| end_in(&outcome.output, bytes)).filter(|end| *end >= known);
             return Ok(end.map(|end| (timeline, end)));
         }
     }
@@ -117,10 +117,9 @@ pub async fn ends_with_shutdown(
     let before = end.0.saturating_sub(RECORD_BYTES_MAX);
     // A server that archives begins a new segment first, so the one before ends with zeros.
     for start in [before, before.max(end.0 - end.0 % segment_bytes)] {
-        let mut command = tool::command(options, "pg_waldump");
-        command.arg("--path").arg(options.data_dir.join("pg_wal"));
-        command.arg(format!("--timeline={timeline}"));
-        command.args([format!("--start={}", Lsn(start)), format!("--end={end}")]);
+        let range = [format!("--start={}", Lsn(start)), format!("--end={end}")];
+        let segments = [start, end.0.saturating_sub(1)].map(|at| at / segment_bytes);
+        let command = waldump(options, &range, timeline, segments, segment_bytes);
         let mut last = None;
         tool::run(command, None, |line| {
             if let Some((_, what)) = line.split_once("desc: ") {
@@ -133,6 +132,21 @@ pub async fn ends_with_shutdown(
         }
     }
     Ok(false)
+}
+
+/// `pg_waldump` from one segment to another. Without their names, it takes the size of segments from
+/// any file, and fails if PostgreSQL has made that one in advance.
+fn waldump(
+    options: &ServerOptions,
+    arguments: &[String],
+    timeline: TimelineId,
+    segments: [u64; 2],
+    segment_bytes: u64,
+) -> std::process::Command {
+    let mut command = tool::command(options, "pg_waldump");
+    command.args(arguments).arg("--path").arg(options.data_dir.join("pg_wal"));
+    command.args(segments.map(|number| timelines::segment_name(timeline, number, segment_bytes)));
+    command
 }
 
 /// Finds the end in `pg_waldump`'s error. The tool stops at the first incomplete record and reports

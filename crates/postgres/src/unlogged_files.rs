@@ -26,14 +26,14 @@ use crate::{ControlData, Error, ServerOptions, controldata};
 /// that begin with `pgsql_tmp`.
 const LINKS: &str = "pgsql_tmp_unlogged";
 
-/// The names of the list in its three states. Its first line has the end of the WAL, its second the
-/// counter of GiST, and each further line a database's directory.
+/// The names of the list in its three states. Its first line has the end of the WAL, and each
+/// further line a database's directory.
 const KEPT: &str = "pgsql_tmp_unlogged.kept";
 const ARMED: &str = "pgsql_tmp_unlogged.armed";
 const STALE: &str = "pgsql_tmp_unlogged.stale";
 
-/// `FirstNormalUnloggedLSN`. PostgreSQL resets its counter to this, except at the first start after a
-/// primary's shutdown.
+/// `FirstNormalUnloggedLSN`. A standby's start resets the counter to this. Inserts into a GiST index
+/// with higher values in its pages can then loop for ever.
 const UNUSED_COUNTER: Lsn = Lsn(1000);
 
 /// Call this before each start. It links the files if a primary was shut down cleanly.
@@ -42,18 +42,22 @@ const UNUSED_COUNTER: Lsn = Lsn(1000);
 /// [`Error::Io`]. The tables will be empty then.
 pub async fn keep(options: &ServerOptions, control: &ControlData) -> Result<(), Error> {
     let is_clean = control.state == "shut down";
-    if !is_clean && line(options, 1) == Some(UNUSED_COUNTER.to_string()) {
+    if !is_clean && kept_end(options).is_some() {
         return Ok(());
     }
     discard(options).await?;
     if !is_clean {
         return Ok(());
     }
+    if control.unlogged_counter != UNUSED_COUNTER {
+        tracing::warn!("the unlogged tables will be empty, because one has used a GiST index");
+        return Ok(());
+    }
     let linked = with_files(options, link_all).await?;
     if linked.is_empty() {
         return Ok(());
     }
-    let mut list = format!("{}\n{}\n", wal_end(options, control).await?, control.unlogged_counter);
+    let mut list = wal_end(options, control).await? + "\n";
     list.extend(linked.iter().map(|dir| format!("{}\n", dir.display())));
     with_files(options, move |options| {
         replace(&options.data_dir.join(KEPT), list.as_bytes(), options.run_as.as_ref())?;
@@ -68,7 +72,7 @@ pub async fn keep(options: &ServerOptions, control: &ControlData) -> Result<(), 
 /// # Errors
 /// [`Error::Io`], [`Error::Tool`]. The tables will be empty then.
 pub async fn arm(options: &ServerOptions) -> Result<(), Error> {
-    let Some(end) = line(options, 0) else { return Ok(()) };
+    let Some(end) = kept_end(options) else { return Ok(()) };
     if wal_end(options, &controldata::read(options).await?).await? == end {
         tracing::info!(
             "keeping the unlogged tables, because nobody has written since the shutdown"
@@ -106,16 +110,16 @@ pub async fn discard(options: &ServerOptions) -> Result<(), Error> {
 /// must not open with a part of them.
 pub(crate) fn setting(options: &ServerOptions) -> Option<(&'static str, String)> {
     let command = format!(
-        "test ! -e {ARMED} || {{ read end; read counter; while read dir; do \
+        "test ! -e {ARMED} || {{ read end; while read dir; do \
          find $dir/{LINKS} -type f -exec mv -f -t $dir {{}} + || exit 255; done; }} < {ARMED}"
     );
     let has_list = [KEPT, ARMED].iter().any(|name| options.data_dir.join(name).exists());
     has_list.then_some(("recovery_end_command", command))
 }
 
-fn line(options: &ServerOptions, number: usize) -> Option<String> {
+fn kept_end(options: &ServerOptions) -> Option<String> {
     let list = read(&options.data_dir.join(KEPT)).ok()?;
-    String::from_utf8_lossy(&list).lines().nth(number).map(str::to_owned)
+    String::from_utf8_lossy(&list).lines().next().map(str::to_owned)
 }
 
 fn rename_list(options: &ServerOptions, from: &str, to: &str) -> Result<(), Error> {

@@ -45,7 +45,7 @@ fn unlogged_tables_are_named_and_no_lock_hinders_that() -> Result<()> {
     cluster.check_logs()
 }
 
-/// With TOAST, a sequence, a GiST index, and a table in a tablespace.
+/// With TOAST, a sequence, and a table in a tablespace.
 const CACHE: [&str; 4] = [
     "SET allow_in_place_tablespaces = on",
     "CREATE TABLESPACE apart LOCATION ''",
@@ -79,11 +79,8 @@ fn a_clean_restart_keeps_unlogged_tables() -> Result<()> {
     scenario.step("a lower setting needs a second start");
     cluster.command("n1", &["config", "set", "postgresql.max_locks_per_transaction", "50"])?;
     let said = cluster.says("n1", &["restart"])?;
-    ensure!(!said.contains("unlogged"), "{said}");
+    ensure!(said.contains("only if one of them has used a GiST index"), "{said}");
     check_and_fill(&cluster, 500)?;
-    session(&cluster, "n1", "postgres")?
-        .simple("CREATE INDEX ON cache USING gist (place)")?
-        .ok()?;
     for rows in [1000, 1500] {
         cluster.stop_quorate("n1")?;
         cluster.restart("n1")?;
@@ -94,6 +91,13 @@ fn a_clean_restart_keeps_unlogged_tables() -> Result<()> {
     let term = cluster.term();
     cluster.kill_postmaster("n1")?;
     cluster.wait_writer_after(term)?;
+    session(&cluster, "n1", "postgres")?
+        .simple("CREATE INDEX ON cache USING gist (place)")?
+        .ok()?;
+    check_and_fill(&cluster, 0)?;
+
+    scenario.step("a GiST index would not work after a standby's start");
+    cluster.command("n1", &["restart"])?;
     check_and_fill(&cluster, 0)
 }
 

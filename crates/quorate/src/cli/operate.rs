@@ -248,12 +248,13 @@ pub(crate) async fn restart(
     wait: u64,
 ) -> Result<()> {
     let status = fetch_status(global).await?;
-    // Without a successor, the writer keeps its unlogged tables.
-    let may_move = status.candidates.iter().any(|it| rolling || it.eligible);
-    if may_move
-        && serving(&status).is_some_and(|writer| rolling || writer == node.unwrap_or(status.me))
-    {
-        unlogged::warn(global, "a restart of the writer").await;
+    if serving(&status).is_some_and(|writer| rolling || writer == node.unwrap_or(status.me)) {
+        // Without a successor, the writer usually keeps them.
+        let work = match status.candidates.iter().any(|it| rolling || it.eligible) {
+            true => "a restart of the writer",
+            false => "only if one of them has used a GiST index, the restart",
+        };
+        unlogged::warn(global, work).await;
     }
     if !rolling {
         return restart_one(global, node, wait).await;

@@ -354,7 +354,7 @@ async fn check_unlogged(
         report.loss(
             "unlogged",
             format!(
-                "every failover and switchover resets unlogged tables and sequences: {}. Run \
+                "every failover and switchover, and with a GiST index the take-over too, resets unlogged tables and sequences: {}. Run \
              ALTER TABLE … SET LOGGED",
                 some(found)
             ),

@@ -340,6 +340,9 @@ pub trait World: Send + Sync + 'static {
     /// need none.
     fn dial(&self, node: NodeId) -> BoxFuture<'_, Result<BoxStream, String>>;
 
+    /// Reports that an open stream to this node does not answer, so that new ones are tried.
+    fn suspect_way_to(&self, _node: NodeId) {}
+
     /// Looks up a role in PostgreSQL. Asks the writer, or the server here if the writer does not
     /// answer.
     fn role(&self, name: String) -> BoxFuture<'_, Result<Found, String>>;

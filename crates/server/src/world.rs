@@ -405,6 +405,10 @@ impl quorate_gateway::World for Cluster {
         })
     }
 
+    fn suspect_way_to(&self, node: NodeId) {
+        self.reach.dial_failed(node, &self.runtime);
+    }
+
     fn role(&self, name: String) -> BoxFuture<'_, Result<Found, String>> {
         Box::pin(async move {
             let state = self.node.parts.consensus.state();

@@ -102,10 +102,15 @@ fn a_gateway_without_its_way_to_the_writer_sends_its_clients_on() -> Result<()> 
     let alone = format!("{far} | {writer} {near}");
     let gateway = cluster.node(far)?.gateway();
     let took = sends_clients_on(&cluster, far, || {
+        // These logins leave a stream for lookups, and a spare one on each thread. So the last one
+        // dials nothing, and only its lookup shows the fault.
+        let log_in = |user: String| {
+            let stranger = quorate_e2e::workload::Login { user, ..cluster.login().clone() };
+            drop(Session::within(gateway, &stranger, &[], limits::STATUS));
+        };
+        (0..8).for_each(|number| log_in(format!("x{number}")));
         cluster.partition_for(&alone, &Affected::Only(["sql"].into()));
-        // A login of a role that the gateway does not know needs a new connection.
-        let stranger = quorate_e2e::workload::Login { user: "x".into(), ..cluster.login().clone() };
-        drop(Session::within(gateway, &stranger, &[], limits::STATUS));
+        log_in("x".to_owned());
         Ok(())
     })?;
     scenario.step(format!("no new connections: {took:?}"));

@@ -103,6 +103,7 @@ impl Lookups {
             // The other streams most likely share its fault.
             self.kept().clear();
             if matches!(error, Error::TimedOut { .. }) {
+                world.suspect_way_to(node);
                 return Err(error);
             }
         }

@@ -16,6 +16,7 @@ use quorate_core::state::State;
 use quorate_core::status::{Replay, ServerStatus};
 use quorate_core::{Lsn, Term, TimelineId};
 use quorate_link::clock;
+use quorate_postgres::transfer::Transfers;
 use quorate_postgres::{
     Admin, BootstrapOptions, Claim, DiskProbe, Error, Mode, Patience, Promoted, Retry, Server,
     ServerOptions, Settings, StandbyPosition,
@@ -36,6 +37,7 @@ pub mod rehearsal;
 mod settings;
 pub mod spare;
 mod tail;
+pub(crate) mod transfers;
 mod version;
 pub(crate) mod wake_postmaster;
 mod wal_files;
@@ -60,6 +62,9 @@ pub struct Database {
     pub host: Option<Host>,
     /// Its data directory.
     pub directory: DataDirectory,
+    /// The patches and copies of that directory.
+    pub transfers: Transfers,
+    bookmarked_wal: AtomicU64,
     /// Its settings.
     pub config: Config,
     /// The files of its WAL.
@@ -88,7 +93,7 @@ pub struct Database {
 pub struct Relays {
     /// Connects the local walreceiver to the writer.
     pub feed: RelaySocket,
-    /// Connects `pg_basebackup` and `pg_rewind` to the writer.
+    /// Connects copies, patches and `pg_rewind` to the writer.
     pub copy: RelaySocket,
     /// Leads to the writer too, for its anchor slot and older WAL.
     pub(crate) anchor: RelaySocket,
@@ -141,6 +146,8 @@ impl Database {
                 Arc::clone(&server),
                 cluster.clone(),
             ),
+            transfers: Transfers::new(Arc::clone(&options)),
+            bookmarked_wal: AtomicU64::new(0),
             config: Config::new(Arc::clone(&options), Arc::clone(&server), cluster.clone(), host),
             wal: WalFiles::new(Arc::clone(&options), cluster.clone()),
             probes: Probes::new(Arc::clone(&server)),
@@ -245,6 +252,8 @@ impl Database {
         }
         self.config.note_start(settings);
         self.directory.keep_unlogged(&control).await;
+        // The start hides that a primary made the last checkpoint. `keep_bookmarks` reports failures.
+        let _ = self.transfers.bookmark(None).await;
         self.ceiling.forget();
         self.server.start().await?;
         drop(retired);
@@ -429,19 +438,6 @@ impl Database {
         let chosen =
             BootstrapOptions { superuser_password: password.to_owned(), ..Default::default() };
         quorate_postgres::bootstrap(&self.options, &chosen, settings).await
-    }
-
-    /// Copies the whole database through the copy relay.
-    pub async fn clone_from(
-        &self,
-        settings: &Settings,
-        progress: impl FnMut(u64, u64),
-    ) -> Result<(), Error> {
-        self.directory.before_copy().await?;
-        let dir = copy_dir(&self.options);
-        let rate = self.cluster.borrow().document().clone_max_rate_mb;
-        quorate_postgres::clone_at_rate(&self.options, settings, &dir, rate, progress).await?;
-        self.directory.after_copy()
     }
 
     /// Rewinds to the writer's history through the copy relay, after [`quorate_postgres::try_rewind`].

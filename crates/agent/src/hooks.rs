@@ -23,6 +23,7 @@ use quorate_core::slots::anchor::Record;
 use quorate_core::state::{Partner, Source, State};
 use quorate_core::status::{Lag, NodeStatus, WriterStatus};
 use quorate_core::{Lsn, NodeId, Term, TimelineId};
+use quorate_postgres::transfer::Step;
 use quorate_postgres::{Promoted, Settings};
 use quorate_replication::{BoxFuture, Quorum, Target};
 use tokio::sync::watch;
@@ -97,7 +98,7 @@ pub(crate) trait JobHooks: Send + Sync {
         &'a self,
         database: &'a Database,
         from: (&'a Source, &'a Settings),
-        progress: Box<dyn FnMut(u64, u64) + Send>,
+        progress: Box<dyn FnMut(Step) + Send>,
     ) -> BoxFuture<'a, Result<(), String>>;
 }
 

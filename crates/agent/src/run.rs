@@ -14,6 +14,7 @@ use crate::shared::limits::{CONFIRM_RETRY, CYCLE, LEASE_LOOK, MESSAGES_MAX, PROB
 use crate::term::reign::Reign;
 
 pub mod coordinator;
+mod early_fork;
 mod jobs;
 mod local;
 mod memory;
@@ -49,6 +50,7 @@ pub(crate) async fn run(
         );
         let deleted_data = crate::database::deleted_data::run(Arc::clone(&database));
         quorate_tasks::spawn("deleted-data", deleted_data);
+        quorate_tasks::spawn("bookmarks", Arc::clone(&database).keep_bookmarks());
         quorate_tasks::spawn("server-watch", database.watch_server());
     }
     start_upkeep()?;

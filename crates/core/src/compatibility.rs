@@ -30,7 +30,7 @@ use crate::tables::TablesChange;
 use crate::upgrade::Upgrade;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 22;
+pub const FORMAT: u32 = 23;
 
 /// The first format whose pools can close a connection whose work is lost.
 pub const LOST_WORK_FORMAT: u32 = 21;
@@ -406,6 +406,11 @@ pub const FEATURES: &[Feature] = &[
                     || !d.gateway.stateless_functions.is_empty()
             })
         },
+    },
+    Feature {
+        format: 23,
+        name: "`rewind_method` in the cluster document",
+        is_used: |change| documents(change).iter().any(|d| d.rewind_method.is_some()),
     },
 ];
 

@@ -49,6 +49,16 @@ pub enum Tier {
     Standard,
 }
 
+/// How a node removes WAL that the writer does not have.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RewindMethod {
+    /// It fetches what may differ, and changes its data only when it has all of that.
+    Patch,
+    /// It replays its WAL, and runs `pg_rewind`.
+    PgRewind,
+}
+
 /// The stage at which a standby counts as holding a commit, as in PostgreSQL's
 /// `synchronous_commit`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -300,6 +310,9 @@ pub struct Document {
     /// Applies to the next copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub clone_max_rate_mb: Option<u32>,
+    /// How a diverged node returns. Unset: `patch`. Applies to the next return.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rewind_method: Option<RewindMethod>,
     /// Targets for recovery, by which drills are judged. Not written while all are defaults.
     #[serde(skip_serializing_if = "Targets::is_default")]
     pub targets: Targets,
@@ -359,6 +372,7 @@ impl Default for Document {
             failback_after_ms: None,
             replay_budget_ms: None,
             clone_max_rate_mb: None,
+            rewind_method: None,
             targets: Targets::default(),
             defaults: Defaults::default(),
             postgresql: BTreeMap::new(),

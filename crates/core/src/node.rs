@@ -9,7 +9,8 @@ mod standby;
 mod writer_term;
 
 use serde::{Deserialize, Serialize};
-use standby::standby;
+pub use standby::patches;
+use standby::{diverged, standby};
 pub use writer_term::OwnReign;
 use writer_term::reigning;
 
@@ -89,7 +90,7 @@ pub enum Job {
     Promote,
     /// Copies the database.
     Clone,
-    /// Removes diverged WAL with `pg_rewind`.
+    /// Removes diverged WAL, by a patch or with `pg_rewind`.
     Rewind,
     /// Puts a restored database in place of the local one.
     Install,
@@ -212,12 +213,14 @@ pub enum Action {
     /// Promote the server to exactly this timeline (R9).
     Promote { term: Term, timeline: TimelineId },
     /// Open a WAL stream from this node: the writer, or a standby. That node checks the local WAL
-    /// (R4). Here and in `Clone` and `Rewind`, the local node stands for the source of a cluster
+    /// (R4). Here and in the next three, the local node stands for the source of a cluster
     /// that follows.
     Follow { from: NodeId, term: Term },
     /// Copy the database from the writer.
     Clone { from: NodeId, term: Term },
-    /// Remove the local WAL that the writer does not have (R14).
+    /// Replace diverged WAL and its effects by the writer's, in one step (R14). In doubt, copy.
+    Patch { from: NodeId, term: Term },
+    /// Remove diverged WAL with `pg_rewind`. The data is unusable until it has the writer's WAL (R14).
     Rewind { from: NodeId, term: Term },
     /// Stop the server, and put the database that was restored to this timeline in its place (R17).
     Install { timeline: TimelineId },
@@ -533,6 +536,10 @@ fn following(view: &NodeView<'_>) -> Decision {
             "rejoin",
             format!("waiting for the promotion of {writer} before copying its data directory"),
         ),
+        // The node has found its fork without replay.
+        (Data::Ready, Server::Down) if view.feed == (Feed::Diverged { term }) => {
+            diverged(view, writer)
+        }
         (Data::Ready, Server::Down) if view.yields => yielding(),
         // The WAL stream is opened later: the server must answer first where its WAL ends.
         (Data::Ready, Server::Down) => act(

@@ -1,4 +1,4 @@
-//! Makes this server a new copy of another.
+//! Makes this server a new copy of another with `pg_basebackup`, and puts any copy in place.
 
 use std::path::{Path, PathBuf};
 
@@ -113,7 +113,7 @@ async fn clone(
 }
 
 /// Gives a complete copy Quorate's files, and puts it in place.
-async fn install(
+pub(crate) async fn install(
     options: &ServerOptions,
     settings: &Settings,
     staging: Staging,

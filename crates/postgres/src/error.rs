@@ -161,6 +161,9 @@ pub enum Error {
         /// The end of its output.
         output: String,
     },
+    /// A patch or a copy that can continue is not certain to be right, so the node takes a slower way.
+    #[error(transparent)]
+    Doubt(#[from] quorate_wal::patch::Doubt),
     /// The connection to PostgreSQL failed.
     #[error("cannot connect to PostgreSQL")]
     Connect(#[source] tokio_postgres::Error),
@@ -273,7 +276,10 @@ impl Error {
             | Self::NotRunning(_) => Retry::Backoff,
             Self::Sql { source, .. } if source.is_closed() => Retry::Now,
             Self::Sql { .. } | Self::Unreadable { .. } => Retry::Backoff,
-            Self::RewindFailed { .. } | Self::Promote { .. } | Self::Running(_) => Retry::Never,
+            Self::RewindFailed { .. }
+            | Self::Doubt(_)
+            | Self::Promote { .. }
+            | Self::Running(_) => Retry::Never,
         }
     }
 
@@ -349,7 +355,7 @@ impl Error {
             Self::Setting { .. } => "Correct the setting, or remove it.",
             Self::Io { .. } => "Check the directory's owner, permissions and free space.",
             Self::Tool { .. } => "Read the program's message. Quorate tries again by itself.",
-            Self::RewindFailed { .. } => {
+            Self::RewindFailed { .. } | Self::Doubt(_) => {
                 "Do nothing: Quorate copies the writer's data directory to this node again."
             }
             Self::Connect(_)

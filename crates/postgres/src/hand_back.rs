@@ -30,6 +30,8 @@ pub fn release(options: &ServerOptions) -> Result<(), Error> {
     remove(&dir.join("standby.signal"))?;
     remove(&dir.join("recovery.signal"))?;
     release_reserve(options)?;
+    // Without `wal_log_hints`, pages change that no WAL names.
+    crate::transfer::forget_bookmarks(options)?;
     // Nobody would advance the anchor, so its WAL would fill the disk.
     crate::anchor::remove(options)?;
     let user = match owner {

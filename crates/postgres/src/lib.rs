@@ -13,6 +13,7 @@
 //! Paths with `src/` are below `crates/`, and the others are in this crate.
 //!
 //! - Progress, and time limits of long steps: `work.rs`, `core/src/progress.rs`
+//! - Patches and copies: `transfer.rs` → `wal/src/patch.rs`
 
 pub mod anchor;
 pub mod group_sockets;
@@ -22,6 +23,7 @@ pub mod page_cache;
 pub mod rehearsal;
 pub mod replacement;
 pub mod spare;
+pub mod transfer;
 pub mod unlogged_files;
 pub mod version_check;
 
@@ -51,6 +53,7 @@ mod log_pipe;
 mod log_rotation;
 mod log_writer;
 mod own_archiving;
+mod prepared_files;
 mod process;
 mod redo;
 mod rewind;
@@ -81,6 +84,7 @@ mod tablespace_directory;
 mod tablespaces;
 mod tool;
 mod wal_directory;
+mod wal_reading;
 
 pub use activity::{Activity, activity};
 pub use bootstrap::{BootstrapOptions, Directory, bootstrap, examine, is_ours};

@@ -5,6 +5,22 @@ use std::time::Duration;
 /// Longest unix socket path in bytes: `sun_path` holds 108 with the closing zero.
 pub const SOCKET_PATH_MAX: usize = 107;
 
+/// Requests of a patch or a copy that are under way, each for about a megabyte. At a round trip of
+/// 80 ms, they carry 300 MB a second.
+pub const TRANSFER_WINDOW: usize = 24;
+
+/// Parts of files in one such request.
+pub const TRANSFER_SPANS_MAX: usize = 256;
+
+/// Levels of directories in a data directory. More are a loop of links.
+pub const DIRECTORY_DEPTH_MAX: usize = 16;
+
+/// Space that a patch leaves free on each disk, for the server's start.
+pub const PATCH_SPARE_BYTES: u64 = 16 << 20;
+
+/// How long a bookmark waits for the server's position. The next start waits as long at most.
+pub const BOOKMARK_WAIT: Duration = Duration::from_secs(2);
+
 /// Oldest supported major version: it has the role `pg_checkpoint`, and only fast promotion.
 pub const VERSION_MIN: u32 = 15;
 

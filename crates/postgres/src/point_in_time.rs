@@ -113,6 +113,7 @@ pub async fn roll_forward(
         because: "This directory is a copy of a delayed standby.",
     };
     recovery::configure(&options, &setup, &[])?;
+    crate::prepared_files::remove_later(&options, &[&wal.fetched, &wal.own])?;
     recovery::control(&options, "start").await?;
     let replaying = |at| progress(Stage::Replaying(at, stop.end));
     let past = recovery::replay(options, |_| Ok(true), replaying).await?.ending_at(&stop);

@@ -529,6 +529,8 @@ fn prepare(options: &ServerOptions, how: &Start) -> Result<(), Error> {
     if found.trim() != options.install.major().to_string() {
         return Err(Error::other_major(&options.data_dir, &found, &options.install));
     }
+    crate::transfer::check_no_patch(options)?;
+    crate::prepared_files::remove_later(options, &[])?;
     make_private(&options.data_dir)?;
     private_dir(&options.run_dir, owner)?;
     let (standby, recovery) =

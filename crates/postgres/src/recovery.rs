@@ -242,7 +242,9 @@ pub async fn restore(
         let mut more = resources(&control);
         more.extend(restore.settings.iter().map(|(name, value)| (name.as_str(), value.clone())));
         configure(options, &setup, &more)?;
-        feed(restore.from)?;
+        let checkpoint = crate::redo::label(&options.data_dir).map(|(_, checkpoint)| checkpoint);
+        feed(checkpoint.unwrap_or(restore.from))?;
+        crate::prepared_files::remove_later(options, &[])?;
         start(options, (restore.from, control.segment_bytes), &mut feed).await?;
         replay(options.clone(), &mut feed, progress).await
     };

@@ -11,7 +11,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::files::{Opened, make, private_dir, remove_tree, sync_dir, with_suffix};
+use crate::files::{Opened, make, private_dir, remove, remove_tree, sync_dir, with_suffix};
 use crate::limits::BEFORE_DIRS_MAX;
 use crate::{Error, User};
 
@@ -19,7 +19,10 @@ const MARKER: &str = "quorate-in-progress";
 
 const NOTES: &str = "tablespaces";
 
-/// One attempt. Dropping it leaves the directory; the next attempt starts over.
+/// Marks an attempt that the next one may continue.
+const RESUMABLE: &str = "resumable";
+
+/// One attempt. Dropping it leaves the directory.
 pub(crate) struct Staging {
     root: PathBuf,
     opened: Opened,
@@ -40,6 +43,20 @@ impl Staging {
         make(&opened.join(MARKER), None, |_| Ok(()))?;
         private_dir(&opened.join("data"), owner)?;
         Ok(Self { root, opened, target: target.to_owned(), restarted })
+    }
+
+    /// The interrupted attempt, if it was [resumable](Self::set_resumable).
+    pub(crate) fn resume(target: &Path, kind: &str) -> Option<Self> {
+        let root = with_suffix(target, &format!(".{kind}"));
+        let opened = Opened::new(&root).ok()?;
+        let is_whole = [RESUMABLE, "data"].iter().all(|name| opened.join(name).exists());
+        is_whole.then(|| Self { root, opened, target: target.to_owned(), restarted: false })
+    }
+
+    /// Says whether the next attempt may continue this one.
+    pub(crate) fn set_resumable(&self, is_resumable: bool) -> Result<(), Error> {
+        let mark = self.opened.join(RESUMABLE);
+        if is_resumable { make(&mark, None, |_| Ok(())) } else { remove(&mark).map(drop) }
     }
 
     /// Removes the remains of an interrupted attempt. Returns whether there were any.

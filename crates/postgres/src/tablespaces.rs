@@ -43,7 +43,7 @@ pub(crate) type Place = (PathBuf, PathBuf);
 #[derive(Debug)]
 pub(crate) struct Tablespace {
     /// Its link in `pg_tblspc`, which has the same name on every node.
-    link: OsString,
+    pub(crate) link: OsString,
     pub(crate) place: PathBuf,
     /// Whether its place contains copies of other servers.
     shared: bool,

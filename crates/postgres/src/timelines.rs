@@ -103,7 +103,7 @@ pub(crate) fn forks(data_dir: &Path, tli: TimelineId) -> Result<Vec<(TimelineId,
 
 /// Parses a history file. A parent may end after its child, if the child wrote nothing before the
 /// next promotion. So the shared part of each ancestor ends at the least of all later ends.
-fn parse_history(text: &str) -> Result<Vec<(TimelineId, Lsn)>, Error> {
+pub(crate) fn parse_history(text: &str) -> Result<Vec<(TimelineId, Lsn)>, Error> {
     let mut forks = Vec::new();
     for line in text.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#')) {
         let mut words = line.split_whitespace();
@@ -475,7 +475,7 @@ pub(crate) fn segments(dir: &Path, segment_bytes: u64) -> Result<Vec<(String, u6
     Ok(found.map(|(number, name)| (name, number)).collect())
 }
 
-fn file_names(dir: &Path) -> Result<Vec<String>, Error> {
+pub(crate) fn file_names(dir: &Path) -> Result<Vec<String>, Error> {
     let entries = fs::read_dir(dir).map_err(Error::io("read", dir))?;
     Ok(entries.flatten().filter_map(|e| e.file_name().into_string().ok()).collect())
 }
@@ -485,7 +485,7 @@ fn hex(text: &str) -> Option<u32> {
     good.then(|| u32::from_str_radix(text, 16).ok())?
 }
 
-fn parse_history_name(name: &str) -> Option<u32> {
+pub(crate) fn parse_history_name(name: &str) -> Option<u32> {
     hex(name.strip_suffix(".history")?)
 }
 

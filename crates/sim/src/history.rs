@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::document::{Document, Timing};
+use quorate_core::document::{Document, RewindMethod, Timing};
 use quorate_core::status::Doing;
 use quorate_core::{Because, Policy};
 use quorate_scenario::random::Random;
@@ -93,8 +93,14 @@ impl Recipe {
         let copies = random.between(2, u64::from(shape.data).min(3)) as u8;
         let strict_reads = random.chance(300);
         let overlap_flush = seed % 4 == 2;
-        let document =
-            Document { timing, copies, strict_reads, overlap_flush, ..Document::default() };
+        let document = Document {
+            timing,
+            copies,
+            strict_reads,
+            overlap_flush,
+            rewind_method: seed.is_multiple_of(4).then_some(RewindMethod::PgRewind),
+            ..Document::default()
+        };
         let length = random.between(10 * SECOND, 45 * SECOND);
         let mut plan = plan(&mut random, shape, SECOND + CALM, length);
         if seed % 5 == 4 {

@@ -4,6 +4,7 @@ use quorate_core::Lsn;
 
 use crate::Time;
 use crate::definitions::CatalogEvent;
+use crate::effect::{Relation, relation};
 use crate::reader::{CHECKSUM_AT, RECORD_HEADER, field, position};
 
 /// What a record means for a restore.
@@ -111,7 +112,7 @@ pub(crate) const PREPARE: Kind = (1, 0x10);
 pub(crate) const ABORT: Kind = (1, 0x20);
 pub(crate) const COMMIT_PREPARED: Kind = (1, 0x30);
 pub(crate) const ABORT_PREPARED: Kind = (1, 0x40);
-const FILE_CREATE: Kind = (2, 0x10);
+pub(crate) const FILE_CREATE: Kind = (2, 0x10);
 pub(crate) const DATABASE_DROP: Kind = (4, 0x20);
 pub(crate) const TABLESPACE_CREATE: Kind = (5, 0x00);
 pub(crate) const TABLESPACE_DROP: Kind = (5, 0x10);
@@ -232,7 +233,10 @@ impl Raw<'_> {
                 // The replication origin, and the top-level transaction.
                 253 => drop(list.skip(2)?),
                 252 => drop(list.skip(4)?),
-                _ => page = page.or(list.page()?),
+                _ => {
+                    let PageReference { relation, block, .. } = list.page()?;
+                    page = page.or(relation.map(|Relation(space, _, file)| (space, file, block)));
+                }
             }
         };
         let at = usize::try_from(self.length.checked_sub(main)?).ok()?;
@@ -329,28 +333,39 @@ impl Raw<'_> {
     }
 }
 
-struct Cursor<'a> {
-    bytes: &'a [u8],
-    at: usize,
+/// A record's reference to a page.
+pub(crate) struct PageReference {
+    /// `None`: that of the reference before.
+    pub(crate) relation: Option<Relation>,
+    pub(crate) block: u32,
+    pub(crate) is_main: bool,
+    pub(crate) rebuilds: bool,
+    /// Bytes of its image and data, which follow the list.
+    pub(crate) payload: u64,
+}
+
+pub(crate) struct Cursor<'a> {
+    pub(crate) bytes: &'a [u8],
+    pub(crate) at: usize,
 }
 
 impl Cursor<'_> {
-    fn skip(&mut self, bytes: usize) -> Option<&mut Self> {
+    pub(crate) fn skip(&mut self, bytes: usize) -> Option<&mut Self> {
         self.at = self.at.checked_add(bytes).filter(|at| *at <= self.bytes.len())?;
         Some(self)
     }
 
-    fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
+    pub(crate) fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
         let bytes = field(self.bytes, self.at)?;
         self.at += N;
         Some(bytes)
     }
 
-    fn u8(&mut self) -> Option<u8> {
+    pub(crate) fn u8(&mut self) -> Option<u8> {
         self.take().map(u8::from_ne_bytes)
     }
 
-    fn u32(&mut self) -> Option<u32> {
+    pub(crate) fn u32(&mut self) -> Option<u32> {
         self.take().map(u32::from_ne_bytes)
     }
 
@@ -364,24 +379,28 @@ impl Cursor<'_> {
         String::from_utf8_lossy(rest.split(|byte| *byte == 0).next().unwrap_or_default()).into()
     }
 
-    /// Reads a reference to a page. The inner `None`: it is in the file of the reference before.
-    fn page(&mut self) -> Option<Option<(u32, u32, u32)>> {
+    pub(crate) fn page(&mut self) -> Option<PageReference> {
+        const FORK: u8 = 0x0F;
         const HAS_IMAGE: u8 = 0x10;
+        const INITIALISES: u8 = 0x40;
         const SAME_FILE: u8 = 0x80;
         const HAS_HOLE: u8 = 0x01;
+        const IS_APPLIED: u8 = 0x02;
         const COMPRESSED: u8 = 0x04 | 0x08 | 0x10;
         let flags = self.u8()?;
-        self.skip(2)?;
+        let mut payload = u64::from(u16::from_ne_bytes(self.take()?));
+        let mut rebuilds = flags & INITIALISES != 0;
         if flags & HAS_IMAGE != 0 {
-            let image = self.skip(4)?.u8()?;
+            payload += u64::from(u16::from_ne_bytes(self.take()?));
+            let image = self.skip(2)?.u8()?;
+            rebuilds |= image & IS_APPLIED != 0;
             if image & HAS_HOLE != 0 && image & COMPRESSED != 0 {
                 self.skip(2)?;
             }
         }
-        if flags & SAME_FILE != 0 {
-            return self.skip(4).map(|_| None);
-        }
-        Some(Some((self.u32()?, self.skip(4)?.u32()?, self.u32()?)))
+        let relation = if flags & SAME_FILE == 0 { Some(relation(self)?) } else { None };
+        let (block, is_main) = (self.u32()?, flags & FORK == 0);
+        Some(PageReference { relation, block, is_main, rebuilds, payload })
     }
 }
 

@@ -1,5 +1,5 @@
 //! Reads PostgreSQL's WAL: finds the record after which a restore must stop, and the commits for
-//! fresh reads ([`CommitScanner`]).
+//! fresh reads ([`CommitScanner`]). [`patch`] plans the return of a diverged node.
 //!
 //! PostgreSQL's own recovery targets stop just *before* the first commit that is too late. Replay has
 //! then applied all that this transaction did before its commit, and some of that cannot be undone:
@@ -15,11 +15,14 @@
 //! matter for that, whose layout is that of `xlogrecord.h` and `xact.h` in PostgreSQL 15 to 18.
 
 mod commits;
+mod control_file;
 mod definitions;
 mod early;
+mod effect;
 mod event;
 pub mod limits;
 mod origins;
+pub mod patch;
 mod reader;
 #[cfg(any(test, feature = "sample"))]
 pub mod sample;
@@ -29,8 +32,10 @@ pub mod tail;
 mod time;
 
 pub use commits::CommitScanner;
+pub use control_file::ControlFile;
 pub use definitions::DefinitionChange;
 pub use early::{Advance, Boundary};
+pub use effect::{Effect, Relation};
 pub use event::{Event, Mapping, Outcome, Patch, Row, Transaction};
 pub use reader::{Invalid, Reader, Record};
 pub use search::{Dropping, Found, Goal, NewTablespace, Search, Searched, Stop};

@@ -16,3 +16,10 @@ pub const TEMPORARY_MAX: usize = 50_000;
 
 /// Bits that remember logged files. OIDs are given out in order, so they repeat only after so many.
 pub const FILE_MARKS: usize = 1 << 22;
+
+/// Bookmarks that a node keeps. An isolated writer, its shutdown and each restart may add one that lies
+/// after the fork.
+pub const BOOKMARKS_MAX: usize = 8;
+
+/// Most bytes of a file that are read at once.
+pub const SPAN_BYTES: u64 = 1 << 20;

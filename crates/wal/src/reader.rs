@@ -13,6 +13,7 @@ use quorate_core::Lsn;
 use quorate_core::limits::WAL_PAGE_BYTES;
 
 use crate::definitions::CatalogEvent;
+use crate::effect::{self, Effect, PARTS_BYTES_MAX};
 use crate::event::{self, Event, Kind, Raw};
 use crate::limits::RECORD_KEPT_MAX;
 
@@ -24,6 +25,9 @@ pub(crate) const ALIGN: u64 = 8;
 /// Flags of a page: it begins with the rest of a record; the writer crashed before it wrote that rest.
 pub(crate) const CONTINUES: u16 = 0x0001;
 pub(crate) const OVERWRITES: u16 = 0x0008;
+
+/// The problem of a page that was never written, or that a recycled segment still holds.
+pub(crate) const OTHER_PAGE: &str = "a page of another position";
 
 /// A complete record with the right checksum.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +42,8 @@ pub struct Record {
     pub xid: u32,
     /// What it means for a restore; `None` for most records.
     pub event: Option<Event>,
+    /// What it does to files. Empty unless the reader is [`Reader::with_effects`].
+    pub effects: Vec<Effect>,
     pub(crate) kind: Kind,
     /// The version of the WAL's format.
     pub(crate) magic: u16,
@@ -83,6 +89,7 @@ pub struct Reader {
     /// Where the last complete record began.
     last: Option<u64>,
     record: Unfinished,
+    decodes_effects: bool,
 }
 
 /// The record that is being read.
@@ -133,7 +140,13 @@ impl Reader {
             inherited: None,
             last: None,
             record: Unfinished::default(),
+            decodes_effects: false,
         }
+    }
+
+    /// The same, and decodes each record's effects.
+    pub fn with_effects(from: Lsn, segment_bytes: u64) -> Self {
+        Self { decodes_effects: true, ..Self::new(from, segment_bytes) }
     }
 
     /// The same, but the first byte to push is that of the page of `from`.
@@ -206,7 +219,7 @@ impl Reader {
         self.page_header.clear();
         let invalid = |problem| Err(Invalid { at: Lsn(page), problem });
         if self.magic == 0 || address != page {
-            return invalid("a page of another position");
+            return invalid(OTHER_PAGE);
         }
         if flags & OVERWRITES != 0 {
             (self.record.read, self.inherited) = (0, Some(0));
@@ -238,7 +251,11 @@ impl Reader {
         if !in_header {
             record.checksum = crc32c::crc32c_append(record.checksum, part);
         }
-        if in_header || (event::is_decoded(&record.kept) && record.kept.len() < RECORD_KEPT_MAX) {
+        let in_list = self.decodes_effects && record.kept.len() < PARTS_BYTES_MAX;
+        if in_header
+            || in_list
+            || (event::is_decoded(&record.kept) && record.kept.len() < RECORD_KEPT_MAX)
+        {
             record.kept.extend_from_slice(part);
         }
         if record.read < HEADER {
@@ -273,6 +290,7 @@ impl Reader {
             kind: event::kind(kept).unwrap_or_default(),
             magic,
             event: event::decode(&raw),
+            effects: if self.decodes_effects { effect::decode(&raw) } else { Vec::new() },
             catalog: event::catalog_event(&raw),
             awaits_replay: event::awaits_replay(&raw),
         };

@@ -41,6 +41,7 @@ pub fn check(mut data: &[u8]) {
     assert!(records.iter().skip(1).map(|record| (record.at, record.end)).eq(written));
     check_commits(&wal, &raw, portion);
     check_early(&wal, &raw, portion);
+    check_effects(&wal);
     let goal = match choice % 4 {
         0 => Goal::Time(Time(946_684_800_000_000 + i64::from(choice))),
         1 => Goal::Transaction(u32::from(choice / 4)),
@@ -61,6 +62,14 @@ pub fn check(mut data: &[u8]) {
         }
     }
     assert_eq!(wal.records().len(), records.len(), "a relocation has broken the WAL");
+}
+
+/// Any record has effects, if only unknown ones. The files of a patch survive any bytes.
+fn check_effects(wal: &Sample) {
+    let mut reader = Reader::with_effects(wal.begin(), SEGMENT);
+    assert!(reader.push(wal.bytes(), &mut |_| ControlFlow::Continue(())).is_ok());
+    quorate_wal::patch::Bookmarks::parse(&wal.bytes()[8000..]);
+    quorate_wal::ControlFile::parse(&wal.bytes()[8000..]);
 }
 
 /// The readers of early WAL and of tails survive any bytes, and stop at the ends of records and frames.

@@ -8,6 +8,7 @@ use quorate_core::state::{Partner, Source, State};
 use quorate_core::status::{Lag, NodeStatus, WriterStatus};
 use quorate_core::{Lsn, NodeId, Term};
 use quorate_postgres::Settings;
+use quorate_postgres::transfer::Step;
 use quorate_replication::{BoxFuture, Quorum, Target};
 use tokio::task::JoinHandle;
 
@@ -95,7 +96,7 @@ impl JobHooks for Agent {
         &'a self,
         database: &'a Database,
         from: (&'a Source, &'a Settings),
-        progress: Box<dyn FnMut(u64, u64) + Send>,
+        progress: Box<dyn FnMut(Step) + Send>,
     ) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(follow::clone(&self.following, database, from, progress))
     }

@@ -7,8 +7,9 @@ use quorate_core::{Lsn, NodeId, Term, TimelineId};
 use quorate_postgres::Mode;
 use tokio::task::JoinHandle;
 
+use super::early_fork;
 use super::messages::{Handles, Message, Outcome, failed};
-use super::new_data::{clone, install, rewind};
+use super::new_data::{clone, install, patch, rewind, settle};
 use crate::database::{Database, Part};
 use crate::node::Node;
 use crate::shared::limits::JOB_RETRY;
@@ -45,6 +46,7 @@ pub(super) enum Plan {
     /// The term, the new timeline, and the timeline of the server's WAL.
     Promote(Term, TimelineId, Option<TimelineId>),
     Clone(NodeId, Term),
+    Patch(NodeId, Term),
     Rewind(NodeId, Term),
     Install(TimelineId),
     ExchangeVersion(u32),
@@ -59,7 +61,7 @@ impl Plan {
             Self::Freeze(_) => Job::Freeze,
             Self::Promote(..) => Job::Promote,
             Self::Clone(..) => Job::Clone,
-            Self::Rewind(..) => Job::Rewind,
+            Self::Patch(..) | Self::Rewind(..) => Job::Rewind,
             Self::Install(_) | Self::ExchangeVersion(_) => Job::Install,
         }
     }
@@ -88,37 +90,13 @@ impl Jobs {
         self.begun += 1;
         let id = self.begun;
         let (job, handles) = (plan.job(), handles.clone());
-        let rejoins = matches!(plan, Plan::Clone(..) | Plan::Rewind(..));
+        let rejoins = matches!(job, Job::Clone | Job::Rewind);
         if rejoins || job == Job::Install {
             handles.hooks.before_new_data();
         }
         let fork = if rejoins { fork.take() } else { None };
         let task = quorate_tasks::spawn("job", async move {
-            if let (Plan::Clone(_, term) | Plan::Rewind(_, term), Some(fork)) = (&plan, fork) {
-                keep_tail(&database, *term, fork).await;
-            }
-            let outcome = match plan {
-                Plan::Bootstrap => bootstrap(&handles.node, &database).await,
-                Plan::Start => start(&handles, &database).await,
-                Plan::Stop(mode) => match database.stop(mode).await {
-                    Ok(()) => Outcome::Done,
-                    Err(e) => failed("stop the server", &e),
-                },
-                Plan::Freeze(term) => match database.freeze(term).await {
-                    Ok(report) => Outcome::Frozen(report),
-                    Err(e) => failed("read the end of the WAL", &e),
-                },
-                Plan::Promote(term, timeline, from) => {
-                    promote(&handles, &database, term, timeline, from).await
-                }
-                Plan::Clone(from, term) => clone(&handles, &database, (from, term)).await,
-                Plan::Rewind(from, term) => rewind(&handles, &database, (from, term)).await,
-                Plan::ExchangeVersion(major) => match database.exchange_version(major).await {
-                    Ok(()) => Outcome::Done,
-                    Err(e) => failed("change the major version", &e),
-                },
-                Plan::Install(timeline) => install(&database, timeline).await,
-            };
+            let outcome = Box::pin(run(&handles, &database, plan, fork)).await;
             if let Outcome::Failed { what, why } = &outcome {
                 tracing::warn!(what, why, "a step failed, trying again");
                 tokio::time::sleep(JOB_RETRY).await;
@@ -126,6 +104,13 @@ impl Jobs {
             let _ = handles.messages.send(Message::JobDone { job: id, outcome }).await;
         });
         self.running = Some(Running { id, job, term, task });
+    }
+
+    /// Shows a patch or a rewind as the copy that it has become.
+    pub(super) fn turn_into_copy(&mut self) {
+        if let Some(running) = self.running.as_mut().filter(|it| it.job == Job::Rewind) {
+            running.job = Job::Clone;
+        }
     }
 
     /// Cancels the job in progress, and ends the processes that it started.
@@ -144,11 +129,58 @@ impl Jobs {
             Outcome::Failed { what, why } => Some(format!("could not {what}: {why}")),
             Outcome::Spoilt { why } => Some(why.clone()),
             Outcome::Done
+            | Outcome::Diverged { .. }
             | Outcome::Frozen(_)
             | Outcome::Promoted { .. }
             | Outcome::NotPromoted { .. } => None,
         };
         Some(job)
+    }
+}
+
+async fn run(
+    handles: &Handles,
+    database: &Arc<Database>,
+    plan: Plan,
+    fork: Option<Lsn>,
+) -> Outcome {
+    match plan.job() {
+        Job::Start | Job::Rewind => {
+            if let Err(outcome) = settle(handles, database).await {
+                return outcome;
+            }
+        }
+        // They replace the data, also if its patch fails.
+        Job::Clone | Job::Install => drop(settle(handles, database).await),
+        Job::Bootstrap | Job::Stop | Job::Freeze | Job::Promote => {}
+    }
+    if let (Plan::Clone(_, term) | Plan::Patch(_, term) | Plan::Rewind(_, term), Some(fork)) =
+        (&plan, fork)
+    {
+        keep_tail(database, *term, fork).await;
+    }
+    match plan {
+        Plan::Bootstrap => bootstrap(&handles.node, database).await,
+        Plan::Start => start(handles, database).await,
+        Plan::Stop(mode) => match database.stop(mode).await {
+            Ok(()) => Outcome::Done,
+            Err(e) => failed("stop the server", &e),
+        },
+        Plan::Freeze(term) => match database.freeze(term).await {
+            Ok(report) => Outcome::Frozen(report),
+            Err(e) => failed("read the end of the WAL", &e),
+        },
+        Plan::Promote(term, timeline, from) => {
+            promote(handles, database, term, timeline, from).await
+        }
+        Plan::Clone(from, term) => clone(handles, database, (from, term)).await,
+        Plan::Patch(from, term) => Box::pin(patch(handles, database, (from, term))).await,
+        Plan::Rewind(from, term) => rewind(handles, database, (from, term), fork).await,
+        Plan::ExchangeVersion(major) => match database.exchange_version(major).await {
+            Ok(()) => Outcome::Done,
+            Err(e) => failed("change the major version", &e),
+        },
+        Plan::Install(timeline) => install(database, timeline).await,
     }
 }
 
@@ -172,9 +204,18 @@ async fn bootstrap(node: &Node, database: &Database) -> Outcome {
     }
 }
 
-async fn start(Handles { node, hooks, .. }: &Handles, database: &Database) -> Outcome {
-    hooks.before_start(database).await;
-    match database.start(&node.standby_settings(database)).await {
+async fn start(handles: &Handles, database: &Database) -> Outcome {
+    handles.hooks.before_start(database).await;
+    let settings = handles.node.standby_settings(database);
+    let started = tokio::select! {
+        started = database.start(&settings) => started,
+        (term, fork) = Box::pin(early_fork::find(handles, database)) => {
+            tracing::info!(%fork, "stopping the replay of local WAL, which has diverged");
+            database.server.stop(Mode::Immediate).await;
+            return Outcome::Diverged { term, fork };
+        }
+    };
+    match started {
         Ok(()) => Outcome::Done,
         Err(e) => {
             database.server.stop(Mode::Immediate).await;

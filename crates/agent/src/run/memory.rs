@@ -114,6 +114,7 @@ impl Memory {
                     self.job_done(node, job, outcome);
                 }
             }
+            Message::Copies => self.jobs.turn_into_copy(),
             Message::Current => self.terms.current = true,
             Message::Progress(text) => self.jobs.progress = Some(text),
             Message::Term(news) => {
@@ -149,6 +150,10 @@ impl Memory {
             Outcome::Done if job == Job::Start => self.restart.note_start(),
             Outcome::Done if job == Job::Stop => self.restart.note_stop(),
             Outcome::Done => {}
+            Outcome::Diverged { term, fork } => {
+                self.stream.feed = Feed::Diverged { term };
+                self.stream.fork = Some(fork);
+            }
             Outcome::Frozen(report) => {
                 tracing::info!(term = %report.term, lsn = %report.lsn, "froze the WAL");
                 self.terms.report = Some(report);

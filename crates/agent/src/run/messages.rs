@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_core::Term;
 use quorate_core::report::Report;
 use quorate_core::state::Change;
+use quorate_core::{Lsn, Term};
 use quorate_postgres::Promoted;
 use tokio::sync::mpsc;
 
@@ -31,6 +31,8 @@ pub(super) enum Message {
         /// Its result.
         outcome: Outcome,
     },
+    /// A patch or a rewind has turned into a copy.
+    Copies,
     /// The local state has everything that consensus agreed on before this process began.
     Current,
     /// The progress of the job, for people.
@@ -52,6 +54,8 @@ impl From<TermNews> for Message {
 pub(super) enum Outcome {
     /// It succeeded.
     Done,
+    /// A start was given up, because the local WAL has left that of this term's writer.
+    Diverged { term: Term, fork: Lsn },
     /// The WAL is frozen, and ends as reported.
     Frozen(Report),
     /// The server is promoted.
@@ -60,7 +64,7 @@ pub(super) enum Outcome {
     NotPromoted { term: Term, why: String },
     /// It failed. The next decision may try it again.
     Failed { what: &'static str, why: String },
-    /// A rewind that left the data unusable.
+    /// A rewind or a damaged patch has left the data unusable.
     Spoilt { why: String },
 }
 

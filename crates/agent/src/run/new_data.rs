@@ -1,16 +1,18 @@
-//! The jobs that replace a node's data: a copy, a rewind, or a restored database.
+//! The jobs that replace a node's data: a copy, a patch, a rewind, or a restored database.
 
 use std::sync::Arc;
 
 use quorate_core::human_readable::bytes;
 use quorate_core::progress::Estimate;
-use quorate_core::{NodeId, Term, TimelineId};
+use quorate_core::{Lsn, NodeId, Term, TimelineId};
 use quorate_link::clock;
-use quorate_postgres::{Mode, WriterSizes};
+use quorate_postgres::transfer::{Doubt, Step};
+use quorate_postgres::{Error, Mode, WriterSizes};
 use tokio::sync::mpsc;
 
 use super::messages::{Handles, Message, Outcome, failed};
 use crate::database::Database;
+use crate::shared::limits::TRANSFER_REPORT_EVERY;
 
 /// Copies the data directory: from the archive if that can serve, and otherwise from the writer.
 pub(super) async fn clone(
@@ -37,8 +39,7 @@ async fn from_source(handles: &Handles, database: &Database, source: (NodeId, Te
     let Handles { node, hooks, messages } = handles;
     database.relays.copy.set_target(Some(hooks.copy_target(source)));
     let state = node.parts.consensus.state();
-    let mut report = copy_progress(messages);
-    let progress = move |done: u64, total: u64| report((done, total));
+    let progress = progress(messages);
     if let Some(source) = state.lead.source() {
         let settings = node.standby_settings(database);
         let copied =
@@ -48,7 +49,7 @@ async fn from_source(handles: &Handles, database: &Database, source: (NodeId, Te
         return copied.map_or_else(failed, |()| Outcome::Done);
     }
     tracing::info!(from = %source.0, "copying the data directory");
-    let result = database.clone_from(&node.standby_settings(database), progress).await;
+    let result = database.copy(&node.standby_settings(database), progress).await;
     database.relays.copy.set_target(None);
     match result {
         Ok(()) => Outcome::Done,
@@ -56,33 +57,80 @@ async fn from_source(handles: &Handles, database: &Database, source: (NodeId, Te
     }
 }
 
+/// Waits for a cancelled job's work on files, and applies its patch if that is complete.
+pub(super) async fn settle(handles: &Handles, database: &Database) -> Result<(), Outcome> {
+    database.transfers.settle(progress(&handles.messages)).await.map_err(|error| match error {
+        Error::Doubt(_) => spoil(database, &error),
+        _ => failed("apply the patch", &error),
+    })
+}
+
+pub(super) async fn patch(
+    handles: &Handles,
+    database: &Database,
+    source: (NodeId, Term),
+) -> Outcome {
+    database.relays.copy.set_target(Some(handles.hooks.copy_target(source)));
+    let patched = database.patch(progress(&handles.messages)).await;
+    database.relays.copy.set_target(None);
+    let doubt = match patched {
+        Ok(true) => return Outcome::Done,
+        Ok(false) => Doubt::Other("the history files show no fork".to_owned()),
+        Err(Error::Doubt(doubt)) => doubt,
+        Err(error) => return failed("patch the data directory", &error),
+    };
+    copy_instead(handles, database, source, &doubt).await
+}
+
+/// The old data stays until the copy is complete, and spares it the pages that are equal.
+async fn copy_instead(
+    handles: &Handles,
+    database: &Database,
+    source: (NodeId, Term),
+    why: &Doubt,
+) -> Outcome {
+    tracing::warn!("this node copies the data directory, because {why}");
+    let _ = handles.messages.send(Message::Copies).await;
+    Box::pin(from_source(handles, database, source)).await
+}
+
+fn spoil(database: &Database, error: &Error) -> Outcome {
+    match database.directory.spoil() {
+        Ok(()) => Outcome::Spoilt { why: error.to_string() },
+        Err(e) => failed("mark the data directory as unusable", &e),
+    }
+}
+
 pub(super) async fn rewind(
     handles: &Handles,
     database: &Database,
     source: (NodeId, Term),
+    fork: Option<Lsn>,
 ) -> Outcome {
     let Handles { node, hooks, messages } = handles;
     database.relays.copy.set_target(Some(hooks.copy_target(source)));
     if is_copy_quicker(database).await {
         return Box::pin(from_source(handles, database, source)).await;
     }
+    match database.transfers.check_rewind(fork.unwrap_or_default()).await {
+        Ok(()) => {}
+        Err(Error::Doubt(doubt)) => return copy_instead(handles, database, source, &doubt).await,
+        Err(error) => return failed("read the local WAL", &error),
+    }
+    let mut report = progress(messages);
+    let copied = move |(done, total)| report(Step::Bytes("copied", done, total));
     if source.0 != node.parts.me {
         tracing::info!(to = %source.0, "rewinding");
     }
     // Tried without changes first: if the writer is lost by then, the data stays usable.
     let result = match try_rewind(database).await {
-        Ok(()) => database.rewind(&node.standby_settings(database), copy_progress(messages)).await,
+        Ok(()) => database.rewind(&node.standby_settings(database), copied).await,
         Err(e) => Err(e),
     };
     database.relays.copy.set_target(None);
     match result {
         Ok(()) => Outcome::Done,
-        Err(e) if matches!(e.retry(), quorate_postgres::Retry::Never) => {
-            match database.directory.spoil() {
-                Ok(()) => Outcome::Spoilt { why: e.to_string() },
-                Err(e) => failed("mark the data directory as unusable", &e),
-            }
-        }
+        Err(e) if matches!(e.retry(), quorate_postgres::Retry::Never) => spoil(database, &e),
         Err(e) => failed("rewind", &e),
     }
 }
@@ -94,11 +142,24 @@ pub(super) async fn install(database: &Database, timeline: TimelineId) -> Outcom
     }
 }
 
-/// Reports the bytes that a job has copied, of all its bytes.
-fn copy_progress(messages: &mpsc::Sender<Message>) -> impl FnMut((u64, u64)) + use<> {
+/// Reports a job's steps to the loop, each with an estimate of its own.
+fn progress(messages: &mpsc::Sender<Message>) -> impl FnMut(Step) + use<> {
     let (messages, mut estimate) = (messages.clone(), Estimate::default());
-    move |bytes| {
-        if let Some(text) = estimate.text("copied", bytes, clock::now()) {
+    let (mut present, mut due) = ("", clock::now());
+    move |step| {
+        let now = clock::now();
+        let text = match step {
+            Step::Waiting(words) => Some(words.to_owned()),
+            Step::Bytes(words, ..) if words == present && now < due => None,
+            Step::Bytes(words, done, total) => {
+                if std::mem::replace(&mut present, words) != words {
+                    estimate = Estimate::default();
+                }
+                due = now + TRANSFER_REPORT_EVERY;
+                estimate.text(words, (done, total), now)
+            }
+        };
+        if let Some(text) = text {
             let _ = messages.try_send(Message::Progress(text));
         }
     }
@@ -116,7 +177,7 @@ async fn is_copy_quicker(database: &Database) -> bool {
     true
 }
 
-async fn try_rewind(database: &Database) -> Result<(), quorate_postgres::Error> {
+async fn try_rewind(database: &Database) -> Result<(), Error> {
     database.stop(Mode::Fast).await?;
     let writer = quorate_postgres::copy_dir(&database.options);
     quorate_postgres::try_rewind(&database.options, &writer).await

@@ -40,6 +40,7 @@ async fn perform_one(handles: &Handles, memory: &mut Memory, action: &Action) {
         }
         Action::Follow { from, term } => memory.stream.follow(handles, *from, *term),
         Action::Clone { from, term } => memory.begin_job(handles, Plan::Clone(*from, *term)),
+        Action::Patch { from, term } => memory.begin_job(handles, Plan::Patch(*from, *term)),
         Action::Rewind { from, term } => memory.begin_job(handles, Plan::Rewind(*from, *term)),
         Action::ExchangeVersion { major } => {
             memory.terms.release_former_term(node);
@@ -89,6 +90,7 @@ fn ends_reads(action: &Action) -> bool {
         | Action::ShutServer
         | Action::Promote { .. }
         | Action::Clone { .. }
+        | Action::Patch { .. }
         | Action::Rewind { .. }
         | Action::Install { .. }
         | Action::ExchangeVersion { .. }

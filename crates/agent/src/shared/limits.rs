@@ -25,6 +25,8 @@ pub const PROBE_GRACE: Duration = Duration::from_millis(20);
 
 /// Time between two checks that a running server still has its data directory.
 pub const DATA_LOOK: Duration = Duration::from_secs(1);
+/// Least time between two reports of a copy or a patch. Each costs a cycle of the loop.
+pub const TRANSFER_REPORT_EVERY: Duration = Duration::from_millis(250);
 /// How long a list of backups waits for the writer to make the folder of a new archive.
 pub const ARCHIVE_BEGIN_WAIT: Duration = Duration::from_secs(15);
 

@@ -39,7 +39,12 @@ pub enum Hello {
     /// Stream WAL from a standby that follows the writer of this term.
     Cascade { term: Term, end: Report },
     /// Copy the database from the writer of this term.
-    Copy { term: Term },
+    Copy {
+        term: Term,
+        /// Whether the caller knows [`Answer::Compressed`].
+        #[serde(default)]
+        compressed: bool,
+    },
     /// Get early WAL from the writer of this term, beside the stream.
     Tail { term: Term },
 }
@@ -56,6 +61,8 @@ pub enum Answer {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         seam: Option<Seam>,
     },
+    /// A copy is accepted, and the writer sends the frames of `compression`.
+    Compressed,
     /// The caller's WAL left the writer's history at this position: rewind first.
     Diverged {
         fork: Lsn,
@@ -214,6 +221,7 @@ impl Follow {
                 let _ = self.news.send(FeedNews::Diverged { term: self.term, fork }).await;
                 Err(io::Error::other(format!("local WAL diverged from the writer's WAL at {fork}")))
             }
+            Answer::Compressed => Err(io::Error::other("the writer answered as for a copy")),
             Answer::LogGone => {
                 let _ = self.news.send(FeedNews::LogGone { term: self.term }).await;
                 Err(io::Error::other("the writer no longer has the WAL that this node needs"))
@@ -257,7 +265,7 @@ impl Follow {
     }
 }
 
-/// Connects `pg_basebackup` and `pg_rewind` to the writer.
+/// Connects copies, patches and `pg_rewind` to the writer.
 pub struct Copy {
     /// The writer.
     pub writer: NodeId,
@@ -270,8 +278,15 @@ pub struct Copy {
 impl Target for Copy {
     fn open(&self) -> BoxFuture<'_, io::Result<BoxStream>> {
         Box::pin(async move {
-            match greet(&self.links, self.writer, &Hello::Copy { term: self.term }).await? {
+            match greet(
+                &self.links,
+                self.writer,
+                &Hello::Copy { term: self.term, compressed: true },
+            )
+            .await?
+            {
                 (Answer::Welcome { .. }, stream) => Ok(Box::new(stream) as BoxStream),
+                (Answer::Compressed, stream) => Ok(super::compression::receiving(stream)),
                 (Answer::Diverged { .. } | Answer::LogGone, _) => Err(io::Error::other(
                     "the writer rejected the request to copy its data directory",
                 )),

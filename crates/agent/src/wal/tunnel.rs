@@ -22,13 +22,15 @@ pub async fn serve(node: Arc<Node>, peer: NodeId, mut stream: LinkStream) {
             Ok(Ok(hello)) => hello,
             Ok(Err(_)) | Err(_) => return,
         };
+    let compresses = matches!(hello, Hello::Copy { compressed: true, .. });
     let (term, end, incomplete, needs) = match hello {
         Hello::Follow { term, end, incomplete, needs } => (term, Some(end), incomplete, needs),
-        Hello::Copy { term } => (term, None, false, None),
+        Hello::Copy { term, .. } => (term, None, false, None),
         Hello::Cascade { term, end } => return cascade(&node, peer, stream, term, &end).await,
         Hello::Tail { term } => return crate::wal::overlap::serve(&node, peer, term, stream).await,
     };
     let (answer, admitted) = judge(&node, peer, (end.as_ref(), needs), term).await;
+    let answer = if compresses && admitted.is_some() { Answer::Compressed } else { answer };
     if frame::write_json(&mut stream, &answer, HELLO_BYTES_MAX).await.is_err() {
         return;
     }
@@ -70,8 +72,12 @@ pub async fn serve(node: Arc<Node>, peer: NodeId, mut stream: LinkStream) {
         });
     }
     let counts = matches!(serve.purpose, Purpose::Follow { .. });
-    let serving =
-        Box::pin(async { anyhow::Ok(serve_wal(stream.into_this_runtime()?, serve).await?) });
+    let serving = Box::pin(async move {
+        anyhow::Ok(match compresses {
+            true => Box::pin(serve_wal(wal::compression::sending(stream), serve)).await?,
+            false => serve_wal(stream.into_this_runtime()?, serve).await?,
+        })
+    });
     let ended = if counts { wal::thread::run(serving).await } else { serving.await };
     match ended {
         Ok(Ended::FalseFeedback { claimed, possible }) => {

@@ -37,9 +37,13 @@ fn follow(view: &NodeView<'_>, source: &Source) -> Decision {
         if !view.writer_serving {
             return idle(Doing::Detached, "rejoin", format!("waiting for data from {source}"));
         }
-        // A foreign server's role for replication may not run `pg_rewind`.
+        // A foreign server's role for replication may not read its files.
         if has_diverged && is_ready && matches!(source, Source::Cluster(_)) {
-            let actions = vec![Action::CloseFeed, Action::Rewind { from: me, term }];
+            let undo = match super::patches(view.state) {
+                true => Action::Patch { from: me, term },
+                false => Action::Rewind { from: me, term },
+            };
+            let actions = vec![Action::CloseFeed, undo];
             let text = format!("local WAL has diverged from that of {source}: rewinding");
             return act(actions, Doing::Rewinding, "R14", text);
         }

@@ -9,7 +9,7 @@ use crate::authority::{Authority, Phase, Replacement};
 use crate::state::{Change, State};
 use crate::status::WriterStatus;
 use crate::upgrade::Version;
-use crate::{Because, Moment, NodeId, Term};
+use crate::{Because, Moment, NodeId, Term, TimelineId};
 
 /// Whether the cluster leads, has a writer, and plans no work that waits for running statements.
 pub fn is_settled(state: &State, awaits_calm: bool) -> bool {
@@ -118,6 +118,17 @@ pub fn writer_waits(
     now: Moment,
 ) -> Option<Moment> {
     writer.is_some_and(|it| !it.serving).then(|| since.unwrap_or(now))
+}
+
+/// The writer whom a starting node asks for its fork, so that it does not replay in vain. `own` is the
+/// timeline of its newest WAL.
+pub fn asks_for_fork(state: &State, me: NodeId, own: TimelineId) -> Option<NodeId> {
+    let authority = &state.authority;
+    let is_open = authority.phase == Phase::Serving && state.lead.leads();
+    let may_differ = authority.reign().is_some_and(|reign| reign.timeline != own);
+    authority
+        .writer
+        .filter(|writer| *writer != me && is_open && may_differ && super::patches(state))
 }
 
 /// Whether it would help to stop a starting server that waits for WAL.

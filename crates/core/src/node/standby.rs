@@ -2,6 +2,8 @@
 
 use super::{Action, Decision, Feed, NodeView, act, idle};
 use crate::NodeId;
+use crate::document::RewindMethod;
+use crate::state::State;
 use crate::status::Doing;
 
 pub(super) fn standby(view: &NodeView<'_>, writer: NodeId) -> Decision {
@@ -21,26 +23,7 @@ pub(super) fn standby(view: &NodeView<'_>, writer: NodeId) -> Decision {
         Feed::Open { from, term: t } if from == upstream && t == term => {
             idle(Doing::Following, "following", format!("follows {upstream}"))
         }
-        Feed::Diverged { term: t } if t == term && view.writer_serving => act(
-            vec![Action::CloseFeed, Action::Rewind { from: writer, term }],
-            Doing::Rewinding,
-            "R14",
-            format!("local WAL has diverged from that of {writer}: rewinding"),
-        ),
-        // The local data may be one of only two copies. It stays until the new copy is complete.
-        Feed::Diverged { term: t } if t == term && view.writer_waits => act(
-            vec![Action::CloseFeed, Action::Clone { from: writer, term }],
-            Doing::Cloning,
-            "rejoin",
-            format!(
-                "this node copies {writer}'s data directory, because {writer} has too few \
-                 standbys. The old data directory stays until the copy is complete"
-            ),
-        ),
-        Feed::Diverged { term: t } if t == term => {
-            let text = format!("local WAL has diverged: waiting until {writer} serves clients");
-            idle(Doing::Detached, "R14", text)
-        }
+        Feed::Diverged { term: t } if t == term => diverged(view, writer),
         Feed::LogGone { term: t } if t == term && (view.writer_serving || view.writer_waits) => {
             act(
                 vec![Action::CloseFeed, Action::Clone { from: writer, term }],
@@ -93,4 +76,33 @@ pub(super) fn standby(view: &NodeView<'_>, writer: NodeId) -> Decision {
             format!("requesting WAL from {upstream}"),
         ),
     }
+}
+
+/// Whether diverged nodes return by a patch.
+pub fn patches(state: &State) -> bool {
+    state.document().rewind_method != Some(RewindMethod::PgRewind)
+}
+
+/// Until the writer serves, the local data may be one of only two copies. So it may then only be
+/// replaced in one step: by a patch, or by a copy.
+pub(super) fn diverged(view: &NodeView<'_>, writer: NodeId) -> Decision {
+    let (from, term) = (writer, view.state.authority.term);
+    if !view.writer_serving && !view.writer_waits {
+        let text = format!("local WAL has diverged: waiting until {writer} serves clients");
+        return idle(Doing::Detached, "R14", text);
+    }
+    let action = match (patches(view.state), view.writer_serving) {
+        (true, _) => Action::Patch { from, term },
+        (false, true) => Action::Rewind { from, term },
+        (false, false) => {
+            let text = format!(
+                "this node copies {writer}'s data directory, because {writer} has too few \
+                 standbys. The old data directory stays until the copy is complete"
+            );
+            let actions = vec![Action::CloseFeed, Action::Clone { from, term }];
+            return act(actions, Doing::Cloning, "rejoin", text);
+        }
+    };
+    let text = format!("local WAL has diverged from that of {writer}: rewinding");
+    act(vec![Action::CloseFeed, action], Doing::Rewinding, "R14", text)
 }

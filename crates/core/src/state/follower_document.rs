@@ -10,7 +10,7 @@ use crate::document::Document;
 
 /// What describes a cluster's own nodes, its commit rule and its archive's place. `State::apply` uses
 /// this list, so a change for a setting that exists needs a storage format.
-const OWN: [&str; 23] = [
+const OWN: [&str; 24] = [
     "archive.to",
     "attested",
     "backup.from",
@@ -29,6 +29,7 @@ const OWN: [&str; 23] = [
     "postgresql.archive_mode",
     "regions",
     "replay_budget_ms",
+    "rewind_method",
     "semi_sync_timeout_ms",
     "suspect_after_ms",
     "sync_nodes",

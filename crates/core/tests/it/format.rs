@@ -74,6 +74,7 @@ const NEWER: &[(&str, &str)] = &[
     ("document::Document", "overlap_flush"),
     ("document::Document", "regions"),
     ("document::Document", "replay_budget_ms"),
+    ("document::Document", "rewind_method"),
     ("document::Document", "tier"),
     ("drill::Drill", "region-cut"),
     ("drill::Measures", "region"),

@@ -1,8 +1,9 @@
 //! Tests of a node's decisions.
 
 use quorate_core::authority::Phase;
+use quorate_core::document::RewindMethod;
 use quorate_core::node::{
-    Action, Data, Decision, Feed, Job, NodeView, OwnReign, Promise, Server, decide,
+    Action, Data, Decision, Feed, Job, NodeView, OwnReign, Promise, Server, decide, intake,
 };
 use quorate_core::state::{NodeKind, State};
 use quorate_core::status::{Doing, Surrender, SurrenderReason};
@@ -132,14 +133,48 @@ fn a_writer_whose_server_crashed_gives_up() {
 }
 
 #[test]
-fn a_diverged_standby_is_rewound_only_once_the_writer_serves() {
+fn diverged_data_is_replaced_in_one_step_until_the_writer_serves() {
+    let mut state = state(4, Phase::Serving, Some("b"));
+    let (from, term) = (node("b"), Term(4));
+    let steps = |state: &State, server| {
+        [(false, false), (true, false), (false, true)].map(|(writer_waits, writer_serving)| {
+            let feed = Feed::Diverged { term };
+            decide(&NodeView { feed, server, writer_waits, writer_serving, ..view(state) })
+                .actions
+                .pop()
+        })
+    };
+    let patch = Some(Action::Patch { from, term });
+    for server in [Server::Standby, Server::Down] {
+        assert_eq!(steps(&state, server), [None, patch.clone(), patch.clone()]);
+    }
+    let document = &mut state.documents.back_mut().unwrap().document;
+    std::sync::Arc::make_mut(document).rewind_method = Some(RewindMethod::PgRewind);
+    let expected = [None, Some(Action::Clone { from, term }), Some(Action::Rewind { from, term })];
+    assert_eq!(steps(&state, Server::Standby), expected);
+}
+
+#[test]
+fn a_starting_node_asks_only_another_timelines_writer_for_its_fork() {
+    let serving = state(4, Phase::Serving, Some("b"));
+    let present = serving.authority.reign().unwrap().timeline;
+    let asks = |state: &State, me, own| intake::asks_for_fork(state, node(me), own);
+    assert_eq!(asks(&serving, "a", TimelineId(1)), Some(node("b")));
+    assert_eq!(asks(&serving, "a", present), None);
+    assert_eq!(asks(&serving, "b", TimelineId(1)), None);
+    assert_eq!(asks(&state(4, Phase::Granted, Some("b")), "a", TimelineId(1)), None);
+}
+
+#[test]
+fn only_a_members_usable_data_gets_new_settings_between_jobs() {
     let state = state(4, Phase::Serving, Some("b"));
-    let feed = Feed::Diverged { term: Term(4) };
-    let early = NodeView { feed, ..view(&state) };
-    assert_eq!(decide(&early).actions, []);
-    let late = NodeView { feed, writer_open: true, writer_serving: true, ..view(&state) };
-    let rewind = Action::Rewind { from: node("b"), term: Term(4) };
-    assert_eq!(decide(&late).actions, [Action::CloseFeed, rewind]);
+    let (present, other) = (state.document_version(), state.document_version() + 1);
+    let applies = |me, job, data, has| intake::applies_document(&state, node(me), job, &data, has);
+    assert!(applies("a", None, Data::Ready, other));
+    assert!(!applies("a", None, Data::Ready, present));
+    assert!(!applies("a", Some(Job::Rewind), Data::Ready, other));
+    assert!(!applies("a", None, Data::Spoilt, other));
+    assert!(!applies("stranger", None, Data::Ready, other));
 }
 
 fn own(rule: u64) -> OwnReign {

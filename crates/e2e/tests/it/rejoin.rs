@@ -1,4 +1,4 @@
-//! The return of an old writer: it streams, rewinds, or copies the database again.
+//! The return of an old writer: it streams, is patched or rewound, or copies the database again.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
@@ -53,7 +53,10 @@ fn late_return_without_a_tail_needs_no_rewind() -> Result<()> {
     Ok(())
 }
 
-fn diverged_tail(intent: &str, rewind_works: bool) -> Result<()> {
+const PG_REWIND: &str = "rewind_method = \"pg_rewind\"\n";
+const PATCHED: &str = "patched the data directory";
+
+fn diverged_tail(intent: &str, document: &str, rewind_works: bool) -> Result<()> {
     let scenario = Scenario::new(intent);
     let wrapped = (!rewind_works).then(bin_without_rewind).transpose()?;
     let mut builder = Cluster::of(3);
@@ -61,6 +64,7 @@ fn diverged_tail(intent: &str, rewind_works: bool) -> Result<()> {
         builder = builder.postgres_bin("n1", &bin.0);
     }
     let cluster = builder.start()?;
+    cluster.apply("n1", document)?;
     let old = cluster.wait_writer()?;
     ensure!(old == "n1", "{old} writes at first, not n1");
     let others = cluster.others(&old);
@@ -78,14 +82,82 @@ fn diverged_tail(intent: &str, rewind_works: bool) -> Result<()> {
         ensure!(!cluster.node(&old)?.log().contains("the rewind failed"), "the rewind failed");
         ensure!(!cluster.node(&old)?.log().contains("once more"), "it replayed its WAL twice");
     }
-    let way = if rewind_works { "rewinding" } else { "copying the data directory" };
+    let way = match (document, rewind_works) {
+        (PG_REWIND, true) => "need to copy",
+        (PG_REWIND, false) => "copied the data directory",
+        _ => PATCHED,
+    };
     ensure!(cluster.node(&old)?.log().contains(way), "the log of {old} does not tell of {way}");
     Ok(())
 }
 
 #[test]
 fn diverged_tail_is_rewound() -> Result<()> {
-    diverged_tail("an old writer returns with WAL that no other node has: it is rewound", true)
+    diverged_tail("an old writer returns with WAL that no other node has: it is patched", "", true)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_setting_chooses_pg_rewind() -> Result<()> {
+    diverged_tail("an old writer returns by pg_rewind", PG_REWIND, true)
+}
+
+#[test]
+#[ignore = "long"]
+fn a_node_is_patched_before_its_replay_while_the_writer_waits_for_it() -> Result<()> {
+    let _scenario = Scenario::new(
+        "an old writer with much WAL returns when the new writer has lost its other standby: it \
+         gives up its replay, and is patched without a commit quorum",
+    );
+    let mut cluster = Cluster::of(3).start()?;
+    let old = cluster.wait_writer()?;
+    let (socket, others) = (cluster.node(&old)?.socket_dir(), cluster.others(&old));
+    local::query(&socket, "CREATE TABLE bulk (i int PRIMARY KEY)")?;
+    for part in 0..10 {
+        let sql = format!("INSERT INTO bulk SELECT generate_series({part}, 1000000 - 1, 10)");
+        local::query(&socket, &sql)?;
+    }
+    cluster.wait_healthy()?;
+    cut_off_with_tail(&cluster, &old)?;
+    cluster.host_gone(&old)?;
+    let new = cluster.wait_other_writer(&old)?;
+    let third = others.iter().find(|node| **node != new).context("no third node")?;
+    cluster.heal();
+    let sides = format!("{old} {new} | {third}");
+    cluster.partition_for(&sides, &Affected::Only(BTreeSet::from(["wal"])));
+    cluster.restart(&old)?;
+    cluster.wait_until(limits::REJOIN, "the old writer counts for commits", || {
+        cluster.status_of(&new).ok()?.attached().contains(&old).then_some(())
+    })?;
+    let log = cluster.node(&old)?.log();
+    ensure!(log.contains("stopping the replay") && log.contains(PATCHED), "{log}");
+    let rows = format!("SELECT count(*) + (SELECT count(*) FROM {TABLE} WHERE id < 0) FROM bulk");
+    ensure!(local::one(&socket, &rows)? == "1000000");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn a_copy_continues_after_a_crash() -> Result<()> {
+    let _scenario = Scenario::new("a node crashes while it copies");
+    let mut cluster = Cluster::of(3).start()?;
+    cluster.apply("n1", "clone_max_rate_mb = 8")?;
+    ensure!(cluster.wait_healthy()?.serving() == Some("n1"), "n1 does not write");
+    cluster.host_gone("n3")?;
+    let data = cluster.node("n3")?.data_dir();
+    std::fs::remove_dir_all(&data)?;
+    cluster.restart("n3")?;
+    // The files of template1 come first.
+    let begun = data.with_extension("cloning").join("data/base/1/PG_VERSION");
+    cluster.wait_until(limits::REJOIN, "a third is copied", || {
+        std::fs::read(&begun).ok().filter(|it| it.ends_with(b"\n")).map(drop)
+    })?;
+    cluster.host_gone("n3")?;
+    cluster.restart("n3")?;
+    cluster.wait_healthy()?;
+    let log = cluster.node("n3")?.log();
+    ensure!(log.contains("continuing an earlier copy"), "{log}");
+    Ok(())
 }
 
 #[test]
@@ -96,6 +168,7 @@ fn a_small_database_with_much_wal_is_copied_instead() -> Result<()> {
          the old writer copies the data, because pg_rewind would copy all that WAL",
     );
     let cluster = Cluster::of(3).start()?;
+    cluster.apply("n1", PG_REWIND)?;
     let old = cluster.wait_writer()?;
     let fill = "SELECT count(pg_logical_emit_message(true, 'x', repeat('x', 1000000))) \
                 FROM generate_series(1, 20)";
@@ -122,6 +195,7 @@ fn failed_rewind_is_followed_by_a_new_copy() -> Result<()> {
     diverged_tail(
         "an old writer returns with diverged WAL, and pg_rewind fails: it copies the \
                    database again",
+        PG_REWIND,
         false,
     )
 }
@@ -145,7 +219,7 @@ fn a_writer_that_is_lost_soon_after_its_promotion_is_rewound() -> Result<()> {
     cluster.heal();
     settle(&scenario, &cluster, workload)?;
     let log = cluster.node("n2")?.log();
-    ensure!(log.contains("rewinding") && !log.contains("the rewind failed"), "it was not rewound");
+    ensure!(log.contains(PATCHED), "it was not patched");
     Ok(())
 }
 
@@ -190,7 +264,7 @@ fn a_copy_that_needs_log_to_answer_is_asked_first_what_it_has() -> Result<()> {
     );
     let mut cluster = Cluster::of(5).start()?;
     ensure!(cluster.wait_healthy()?.serving() == Some("n1"), "n1 does not write");
-    cluster.apply("n1", "copies = 3\n")?;
+    cluster.apply("n1", &format!("copies = 3\n{PG_REWIND}"))?;
     cluster.wait_healthy()?;
     let (at_n1, at_n5) = (cluster.node("n1")?.socket_dir(), cluster.node("n5")?.socket_dir());
     // More subtransactions than a snapshot's list can hold.

@@ -533,6 +533,11 @@ impl Remote {
         Ok(Self { client, driver: tokio::spawn(connection) })
     }
 
+    /// Ends the session while others still hold it.
+    pub(crate) fn connection(&self) -> tokio::task::AbortHandle {
+        self.driver.abort_handle()
+    }
+
     pub(crate) async fn connect(dir: &Path, application: &str) -> Result<Self, Error> {
         let mut config = Config::new();
         config.host_path(dir).port(PORT).user(ROLE).dbname(DATABASE).application_name(application);

@@ -11,11 +11,12 @@ const POSITIONS: &str = "SELECT pg_current_wal_insert_lsn(), pg_current_wal_flus
 
 /// PostgreSQL has no function for a flush, and flushes only a commit that follows other WAL of its
 /// transaction. The message is such WAL. Logical decoding omits it, because it is rolled back.
-const HIDDEN_MESSAGE: &str =
+pub(crate) const HIDDEN_MESSAGE: &str =
     "SAVEPOINT s; SELECT pg_logical_emit_message(true, 'quorate', ''); ROLLBACK TO s";
 
 /// Wastes the rest of a segment, but needs no transaction ID.
-const SWITCH: &str = "SELECT pg_logical_emit_message(false, 'quorate', ''); SELECT pg_switch_wal()";
+pub(crate) const SWITCH: &str =
+    "SELECT pg_logical_emit_message(false, 'quorate', ''); SELECT pg_switch_wal()";
 
 /// The result of writing a marker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -22,7 +22,7 @@ mod freeze;
 mod host_needs;
 mod host_software;
 mod log_level;
-mod marker;
+pub(crate) mod marker;
 pub(crate) mod own_row;
 mod pending_logins;
 mod probe;

@@ -32,7 +32,7 @@ pub(crate) fn directory() -> TempDir {
     dir
 }
 
-fn open_to_all(dir: &Path) {
+pub(crate) fn open_to_all(dir: &Path) {
     use std::os::unix::fs::PermissionsExt;
     std::fs::set_permissions(dir, std::fs::Permissions::from_mode(0o755)).unwrap();
 }
@@ -180,6 +180,16 @@ impl Node {
     /// Closes the relay for new connections.
     pub(crate) fn cut(&self) {
         let _ = std::fs::remove_file(self.options.relay_socket());
+    }
+
+    /// Waits until this standby has replayed all that the writer has now.
+    pub(crate) async fn reach(&self, writer: &Node) {
+        let end = writer.sql("SELECT pg_logical_emit_message(true, 'test', '')").await.parse().ok();
+        let has_it = || async {
+            let probe = self.admin.probe().await.unwrap_or_else(|e| panic!("{e}\n{}", self.log()));
+            (probe.replayed >= end).then_some(())
+        };
+        until("replay", has_it).await;
     }
 
     pub(crate) async fn wait_streaming(&self) {

@@ -8,8 +8,11 @@ mod copies;
 mod harness;
 mod lifecycle;
 mod new_writer;
+mod prepared;
 mod processes;
 mod recovery;
 mod returns;
+#[cfg(feature = "sabotage")]
+mod transfers;
 mod trial;
 mod validate;

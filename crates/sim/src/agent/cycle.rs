@@ -210,6 +210,13 @@ impl World {
                     self.job(node, Job::Clone, JobEnd::Clone(from, *term), (1_500, 5_000));
                 }
             }
+            // The server stops, but the data stays usable until the writer's takes its place.
+            Action::Patch { from, term } => {
+                if let Some(from) = self.index(*from) {
+                    self.end_server(node);
+                    self.job(node, Job::Rewind, JobEnd::Clone(from, *term), (300, 3_000));
+                }
+            }
             Action::Rewind { from, term } => {
                 if let Some(from) = self.index(*from) {
                     let idle = self.hosts[node].agent.as_ref().is_some_and(|a| a.job.is_none());

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use quorate_core::node::Job;
+use quorate_core::node::{Feed, Job, intake};
+use quorate_core::report::on_history;
 use quorate_core::status::SurrenderReason;
 use quorate_core::{Term, TimelineId};
 
@@ -51,6 +52,12 @@ impl World {
                     self.end_server(node);
                 }
                 return self.job_fails(node);
+            }
+            JobEnd::Start if self.finds_fork(node) => {
+                self.end_server(node);
+                if let Some(agent) = self.agent(node) {
+                    agent.feed = Feed::Diverged { term: agent.state.authority.term };
+                }
             }
             JobEnd::Start => {
                 let data = &self.hosts[node].disk.data;
@@ -120,6 +127,20 @@ impl World {
             agent.job = None;
         }
         self.cycle(node);
+    }
+
+    /// Whether a starting node learns from the writer that its WAL has diverged.
+    fn finds_fork(&self, node: usize) -> bool {
+        let host = &self.hosts[node];
+        let (Some(agent), own) = (&host.agent, &host.disk.data) else { return false };
+        let term = agent.state.authority.term;
+        let writer = intake::asks_for_fork(&agent.state, host.name, own.timeline);
+        writer.and_then(|name| self.index(name)).is_some_and(|writer| {
+            let theirs = &self.hosts[writer].disk.data;
+            own.rewound.is_none()
+                && self.may_copy(node, writer, term)
+                && on_history(&own.report(term), theirs.timeline, &theirs.forks).is_err()
+        })
     }
 
     pub(super) fn may_copy(&self, node: usize, from: usize, term: Term) -> bool {

@@ -43,9 +43,11 @@ pub enum Ask {
         #[serde(default)]
         system_id: Option<u64>,
     },
-    /// A tunnel for `pg_basebackup` or `pg_rewind`.
+    /// A tunnel for a copy or a patch; see [`feed::Hello::Copy`].
     Copy {
         number: u64,
+        #[serde(default)]
+        compressed: bool,
         #[serde(default)]
         system_id: Option<u64>,
     },

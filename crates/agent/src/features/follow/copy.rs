@@ -7,6 +7,7 @@ use quorate_core::authority::Inheritance;
 use quorate_core::follow::Copy;
 use quorate_core::state::{Partner, Source};
 use quorate_core::{NodeId, Report, Term};
+use quorate_postgres::transfer::Step;
 use quorate_postgres::{Error, Settings, clone_by, clone_foreign, copy_dir};
 use quorate_replication::{BoxFuture, BoxStream, Target};
 
@@ -14,7 +15,9 @@ use super::call::{Ask, Reply, call};
 use super::login::Login;
 use super::{Following, archive, foreign};
 use crate::database::Database;
+use crate::database::transfers::copied;
 use crate::node::wall_millis;
+use crate::wal::compression;
 use crate::wal::feed::{self, Answer};
 
 /// Connects `pg_basebackup` and `pg_rewind` to the other cluster's writer.
@@ -32,9 +35,11 @@ impl Target for FromCluster {
         Box::pin(async move {
             let no_writer = "the other cluster's writer does not serve now";
             let Some(writer) = &self.writer else { return Ok(foreign::refusal(no_writer)) };
-            let ask = Ask::Copy { number: self.number, system_id: self.system_id };
+            let ask =
+                Ask::Copy { number: self.number, compressed: true, system_id: self.system_id };
             Ok(match call(writer, &self.partner, ask).await {
                 Ok((Reply::Tunnel(Answer::Welcome { .. }), stream)) => Box::new(stream),
+                Ok((Reply::Tunnel(Answer::Compressed), stream)) => compression::receiving(stream),
                 Ok(_) => foreign::refusal(no_writer),
                 Err(why) => foreign::refusal(&why.to_string()),
             })
@@ -66,12 +71,12 @@ pub(crate) async fn clone(
     following: &Following,
     database: &Database,
     (source, settings): (&Source, &Settings),
-    progress: impl FnMut(u64, u64) + Send + 'static,
+    progress: impl FnMut(Step) + Send + 'static,
 ) -> Result<(), String> {
     let (options, explain) = (&*database.options, |e: Error| format!("{e}. {}", e.hint()));
     match source {
         Source::Cluster(_) => {
-            return database.clone_from(settings, progress).await.map_err(explain);
+            return database.copy(settings, progress).await.map_err(explain);
         }
         Source::Server { .. } => {
             let login = Login::of(source)?;
@@ -79,11 +84,12 @@ pub(crate) async fn clone(
                 foreign::best(&login, following.node.parts.consensus.state().system_id).await?.host;
             database.relays.copy.set_target(Some(Arc::new(foreign::Copy { login, host })));
             database.directory.before_copy().await.map_err(explain)?;
-            clone_foreign(options, settings, &copy_dir(options), progress)
+            clone_foreign(options, settings, &copy_dir(options), copied(progress))
                 .await
                 .map_err(explain)?;
         }
         Source::Archive(folder) => {
+            let progress = copied(progress);
             database.directory.before_copy().await.map_err(explain)?;
             let fill = |data| archive::unpack(following, folder, (options, data), progress);
             clone_by(options, settings, fill).await.map_err(explain)??;

@@ -17,6 +17,7 @@ use super::older_releases::is_older;
 use super::watch::{own_status, record_remote_status};
 use super::{Following, give, mirror};
 use crate::node::{Lineage, Node, wall_millis};
+use crate::wal::compression;
 use crate::wal::feed::Answer;
 use crate::wal::tunnel::judge;
 
@@ -90,11 +91,11 @@ async fn converse(
                 return Some(());
             }
             Ask::Wal { number, end, needs, system_id } => {
-                let caller = Caller { partner: &caller, number, system_id };
+                let caller = Caller { partner: &caller, number, system_id, compressed: false };
                 return tunnel(node, caller, (Some(&end), needs), stream).await;
             }
-            Ask::Copy { number, system_id } => {
-                let caller = Caller { partner: &caller, number, system_id };
+            Ask::Copy { number, compressed, system_id } => {
+                let caller = Caller { partner: &caller, number, system_id, compressed };
                 return tunnel(node, caller, (None, None), stream).await;
             }
             Ask::Inspect { .. } | Ask::Pair(_) => return None,
@@ -151,12 +152,14 @@ struct Caller<'a> {
     partner: &'a Partner,
     number: u64,
     system_id: Option<u64>,
+    /// Whether it asks for a compressed copy.
+    compressed: bool,
 }
 
 /// Sends WAL after `end`, or without it a copy of the database.
 async fn tunnel(
     node: &Node,
-    Caller { partner, number, system_id }: Caller<'_>,
+    Caller { partner, number, system_id, compressed }: Caller<'_>,
     (end, needs): (Option<&Report>, Option<Lsn>),
     mut stream: LinkStream,
 ) -> Option<()> {
@@ -178,6 +181,7 @@ async fn tunnel(
     } else {
         (Answer::NotServing { because: "it has no writer that serves now".to_owned() }, None)
     };
+    let answer = if compressed && served.is_some() { Answer::Compressed } else { answer };
     send(&mut stream, Ok(Reply::Tunnel(answer))).await?;
     let (purpose, closed) = served?;
     match purpose {
@@ -186,6 +190,7 @@ async fn tunnel(
         Purpose::Follower(_) => drop(database.admin.end_an_id().await),
         Purpose::Follow { .. } | Purpose::Uncounted => {}
     }
+    let stream = if compressed { compression::sending(stream) } else { Box::new(stream) };
     let serve = Serve { pg_socket: database.options.socket(), peer, purpose, closed };
     let mut states = node.parts.consensus.watch();
     let over = async { states.wait_for(|now| now.authority.term != term).await.is_ok() };

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_core::authority::Phase;
-use quorate_core::limits::{LOG_KEPT_AHEAD, LOG_KEPT_SHORT, SLOTS_EVERY};
+use quorate_core::limits::{LOG_KEPT_AHEAD, LOG_KEPT_SHARE, LOG_KEPT_SHORT, SLOTS_EVERY};
 use quorate_core::node::Server as ServerFact;
 use quorate_core::slots::{CopyEnd, DiskLevel, KeepView, Keeper, LogBounds};
 use quorate_core::state::{Change, State};
@@ -106,8 +106,13 @@ async fn keep(slots: &Slots, database: &Arc<Database>, keeper: &mut Keeper) -> b
     let margin = if bounds.checkpoint.is_some() { LOG_KEPT_SHORT } else { LOG_KEPT_AHEAD };
     let for_slots =
         for_slots.map(|from| server.flushed.bytes_since(from).next_multiple_of(margin) + margin);
-    let megabytes =
-        u32::try_from(bounds.keep.max(for_slots.unwrap_or(0)) / MEGABYTE).unwrap_or(u32::MAX);
+    // Its WAL only saves a copy, so it stays only while there is room.
+    let budget = state.document().disk.keep_bytes.unwrap_or(disk.disk.total / LOG_KEPT_SHARE);
+    let for_bookmark = (database.bookmarked_wal())
+        .map(|from| server.flushed.bytes_since(from).next_multiple_of(margin) + margin)
+        .filter(|bytes| bounds.checkpoint.is_none() && *bytes <= budget);
+    let keep = bounds.keep.max(for_slots.max(for_bookmark).unwrap_or(0));
+    let megabytes = u32::try_from(keep / MEGABYTE).unwrap_or(u32::MAX);
     let short = bounds.checkpoint.is_some() && megabytes < database.config.kept_log();
     let document = state.document();
     let replay_rate = node.replay_report().and_then(|report| report.lasting_rate);

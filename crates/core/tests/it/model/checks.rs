@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use quorate_core::Policy;
+use quorate_core::document::RewindMethod;
 use quorate_core::invariant::Invariant;
 use stateright::{Checker, HasDiscoveries, Model};
 
@@ -50,6 +51,7 @@ fn scenario(title: &'static str, rules: Rules, terms: u8, writes: u8, crashes: u
         unsent: 0,
         overlaps: false,
         tears: 0,
+        rewind_method: None,
         before: Vec::new(),
     }
 }
@@ -268,7 +270,10 @@ fn a_rewind_is_to_the_present_writer() {
     let next = [&election(&[2], 2)[..], &[Learn(2), Step(2), Step(2)]];
     let before = [&begin.concat()[..], &written, &next.concat()];
     let base = scenario("an old writer outside", rules, 4, 2, 0);
-    needed(Flaw::RewoundToAnother, after(&before, base));
+    for rewind_method in [None, Some(RewindMethod::PgRewind)] {
+        needed(Flaw::RewoundToAnother, after(&before, Scenario { rewind_method, ..base.clone() }));
+    }
+    holds(Scenario { rewind_method: Some(RewindMethod::PgRewind), ..fixed(3, 1, 0) });
 }
 
 /// A node may lose its promise file.

@@ -25,6 +25,7 @@ mod world;
 use std::collections::BTreeMap;
 
 use quorate_core::authority::{Phase, Reign, judge};
+use quorate_core::document::RewindMethod;
 use quorate_core::invariant::Invariant;
 use quorate_core::{Because, Change, NodeId, Policy, Report, State, Term, TimelineId};
 use stateright::{Model, Property};
@@ -66,7 +67,7 @@ pub(crate) enum Flaw {
     OldRecord,
     /// R9: timelines get the number that PostgreSQL would choose, one above the old one.
     TimelineReused,
-    /// R14: a node rewinds to any writer, even one of an earlier term.
+    /// R14: a node patches or rewinds to any writer, even one of an earlier term.
     RewoundToAnother,
     /// R10: a writer lets clients in before enough copies hold its marker.
     ServeEarly,
@@ -131,6 +132,8 @@ pub(crate) struct Scenario {
     pub(crate) overlaps: bool,
     /// Number of records that may be read before they are complete.
     pub(crate) tears: u8,
+    /// How diverged nodes return.
+    pub(crate) rewind_method: Option<RewindMethod>,
     /// Steps before the exploration begins.
     pub(crate) before: Vec<Happening>,
 }
@@ -353,7 +356,7 @@ impl Protocol {
     pub(crate) fn new(scenario: Scenario, flaw: Flaw) -> Self {
         let (cohort, policy) = &scenario.rules[0];
         let first = rule(first_generation(&scenario), cohort, policy.clone());
-        let mut genesis = founded(scenario.nodes, &first);
+        let mut genesis = founded(scenario.nodes, &first, scenario.rewind_method);
         if scenario.overlaps {
             genesis.overlap(scenario.tears);
         }

@@ -31,6 +31,7 @@ fn is_quiet(action: &Action) -> bool {
         | Action::Freeze { .. }
         | Action::Follow { .. }
         | Action::Clone { .. }
+        | Action::Patch { .. }
         | Action::Rewind { .. }
         | Action::BeginReign { .. }
         | Action::Mark { .. }
@@ -159,12 +160,15 @@ fn perform(world: &mut World, flaw: Flaw, i: usize, action: &Action) {
         }
         Action::Clone { from, .. } => clone(world, i, index(*from)),
         Action::Follow { from, term } => follow(world, flaw, i, index(*from), small(term)),
-        Action::Rewind { from, .. } => {
+        Action::Patch { from, .. } | Action::Rewind { from, .. } => {
             let from = index(*from);
             let other = |n: &usize| ![i, from].contains(n) && world.nodes[*n].own.is_some();
             let other = (0..world.nodes.len()).find(other);
             let other = other.filter(|_| flaw == Flaw::RewoundToAnother);
-            rewind(world, i, other.unwrap_or(from));
+            match action {
+                Action::Patch { .. } => patch(world, i, other.unwrap_or(from)),
+                _ => rewind(world, i, other.unwrap_or(from)),
+            }
         }
         Action::BeginReign { term, rule } => begin_reign(world, i, small(term), rule),
         Action::AdoptRule { rule, .. } => adopt(world, i, rule),
@@ -245,6 +249,12 @@ fn clone(world: &mut World, i: usize, writer: usize) {
     node.forks = from.forks;
     node.tail = None;
     node.differs = 0;
+}
+
+/// A node applies a complete patch before its next start, so the others see one step.
+fn patch(world: &mut World, i: usize, writer: usize) {
+    clone(world, i, writer);
+    world.nodes[i].diverged = 0;
 }
 
 fn rewind(world: &mut World, i: usize, writer: usize) {

@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock};
 
 use quorate_core::authority::Phase;
 use quorate_core::document::Document;
+use quorate_core::document::RewindMethod;
 use quorate_core::overlap::RunId;
 use quorate_core::report::on_history;
 use quorate_core::state::{CertificateAuthority, Node as Member, NodeKind};
@@ -243,7 +244,7 @@ pub(crate) fn rule(generation: u64, cohort: &[usize], policy: Policy) -> Rule {
 
 /// A cluster of `count` nodes in term 1. Node 0 writes with the rule `first`, and all others
 /// follow.
-pub(crate) fn founded(count: usize, first: &Rule) -> World {
+pub(crate) fn founded(count: usize, first: &Rule, rewind_method: Option<RewindMethod>) -> World {
     let member = Member {
         kind: NodeKind::Data,
         link: String::new(),
@@ -260,7 +261,7 @@ pub(crate) fn founded(count: usize, first: &Rule) -> World {
         ca: CertificateAuthority::default(),
         name: name(0),
         node: member.clone(),
-        document: Document::default(),
+        document: Document { rewind_method, ..Document::default() },
     }];
     for i in 1..count {
         let hash = i.to_string();

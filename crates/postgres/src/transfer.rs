@@ -1,0 +1,150 @@
+//! Brings a data directory onto the writer's history: by a patch, or by a copy that can continue.
+//!
+//! Both read the writer's files and WAL through one SQL session. Both leave a standby that has all the
+//! WAL it needs, and opens at an end point. [`quorate_wal::patch`] plans them.
+//!
+//! ```text
+//!                                    ┌─ patch ─▶ one file ─ rename ─▶ applied to the data directory
+//!   source ─▶ fetch, new_wal ─ edits ┤
+//!                                    └─ copy ──▶ a new directory ─ rename ─▶ replaces the old one
+//! ```
+
+mod bookmarks;
+mod copy;
+mod edit;
+mod fetch;
+mod listing;
+mod new_wal;
+mod own_wal;
+mod patch;
+mod patch_file;
+mod source;
+mod worker;
+
+use std::path::Path;
+use std::sync::Arc;
+
+pub(crate) use bookmarks::forget as forget_bookmarks;
+pub use fetch::Moved;
+pub(crate) use patch_file::check_none as check_no_patch;
+pub use patch_file::exists as has_patch;
+use quorate_core::{Lsn, TimelineId};
+pub use quorate_wal::patch::Doubt;
+use source::Session;
+use tokio::sync::{Mutex, OwnedMutexGuard};
+pub use worker::Step;
+
+use crate::procfs::{self, DirId};
+use crate::{Error, ServerOptions};
+
+/// Answers whether to leave out a rule or to fail at a step, and may act there.
+#[cfg(feature = "sabotage")]
+pub type Sabotage = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+
+/// The right to change the directory. A thread keeps it after its caller was dropped.
+type Turn = Arc<OwnedMutexGuard<()>>;
+
+/// The patches and copies of one data directory, which take turns. `writer` is always the directory of a
+/// socket that leads to the writer.
+#[derive(Clone)]
+pub struct Transfers {
+    options: Arc<ServerOptions>,
+    turn: Arc<Mutex<()>>,
+    /// For tests.
+    #[cfg(feature = "sabotage")]
+    pub sabotage: Sabotage,
+}
+
+impl Transfers {
+    /// Make only one for each directory.
+    pub fn new(options: Arc<ServerOptions>) -> Self {
+        Self {
+            options,
+            turn: Arc::default(),
+            #[cfg(feature = "sabotage")]
+            sabotage: Arc::new(|_| false),
+        }
+    }
+
+    /// Waits until a dropped patch or copy has ended, and applies a complete patch (rule 8). Call this
+    /// before the server starts, and before anything replaces its data.
+    ///
+    /// # Errors
+    /// [`Error::Io`]; [`Error::Doubt`] if the patch is damaged, so that the data is unusable.
+    pub async fn settle(&self, progress: impl FnMut(Step)) -> Result<(), Error> {
+        let turn = self.turn().await;
+        if !patch_file::has_remains(&self.options) {
+            return Ok(());
+        }
+        self.work(Some(turn), progress, patch_file::settle).await
+    }
+
+    /// Patches a stopped server. `None`: it has not diverged. Dropping the future leaves the old data,
+    /// or a complete patch.
+    ///
+    /// # Errors
+    /// [`Error::Doubt`] if it must be copied. After any other error, try again.
+    pub async fn patch(
+        &self,
+        writer: &Path,
+        progress: impl FnMut(Step),
+    ) -> Result<Option<Moved>, Error> {
+        let turn = self.turn().await;
+        let running = DirId::of(&self.options.data_dir).map(procfs::living_in).unwrap_or_default();
+        if let Some(pid) = running.into_iter().find(|pid| !procfs::is_past(*pid)) {
+            return Err(Error::Running(pid));
+        }
+        let session = Session::open(writer).await?;
+        let source = session.source();
+        self.work(Some(turn), progress, move |worker| patch::run(worker, &source)).await
+    }
+
+    /// The timeline of the newest local WAL.
+    ///
+    /// # Errors
+    /// [`Error::Io`], [`Error::Doubt`].
+    pub async fn own_timeline(&self) -> Result<TimelineId, Error> {
+        self.work(None, drop, |worker| Ok(own_wal::open(worker)?.1.history.timeline)).await
+    }
+
+    /// Where the local WAL has left the writer's, if it has. Reads one segment, and needs no replay.
+    ///
+    /// # Errors
+    /// As for [`Self::patch`].
+    pub async fn fork(&self, writer: &Path) -> Result<Option<Lsn>, Error> {
+        let session = Session::open(writer).await?;
+        let source = session.source();
+        self.work(None, drop, move |worker| {
+            let (_, own) = own_wal::open(worker)?;
+            let fork = own_wal::fork(&own, &source.history(own.history.segment_bytes)?);
+            let Some(fork) = fork else { return Ok(None) };
+            Ok(own.record_from(fork)?.map(|_| fork))
+        })
+        .await
+    }
+
+    /// Checks that `pg_rewind` would leave no diverged hints. It begins at the last shared checkpoint,
+    /// also if a standby has written that one's pages after the fork (rule 1).
+    ///
+    /// # Errors
+    /// [`Error::Doubt`] if the stopped server must be copied, [`Error::Io`].
+    pub async fn check_rewind(&self, fork: Lsn) -> Result<(), Error> {
+        self.work(Some(self.turn().await), drop, move |worker| {
+            let (control, own) = own_wal::open(worker)?;
+            let (bookmark, mentions) = own_wal::read(worker, &control, &own, fork)?;
+            match mentions.last_shared_checkpoint == bookmark.checkpoint() {
+                true => Ok(()),
+                false => Err(doubt("the last shared checkpoint may have ended after the fork")),
+            }
+        })
+        .await
+    }
+
+    async fn turn(&self) -> Turn {
+        Arc::new(Arc::clone(&self.turn).lock_owned().await)
+    }
+}
+
+fn doubt(why: impl Into<String>) -> Error {
+    Doubt::Other(why.into()).into()
+}

@@ -1,0 +1,71 @@
+//! Finds the fork in the node's WAL files, and gives them to [`OwnWal`] (rules 1 and 2).
+
+use quorate_core::report::{Report, on_history};
+use quorate_core::{Lsn, Term};
+use quorate_wal::ControlFile;
+use quorate_wal::limits::SPAN_BYTES;
+use quorate_wal::patch::{Bookmark, Doubt, Mentions, OwnWal};
+
+use super::worker::Worker;
+use super::{Step, bookmarks, doubt};
+use crate::wal_reading::{History, LocalWal};
+use crate::{Error, timelines};
+
+pub(super) fn open(worker: &Worker) -> Result<(ControlFile, LocalWal), Error> {
+    let control = bookmarks::own_control(worker.options()).ok_or(Doubt::NoBookmark)?;
+    let (data, segment_bytes) = (worker.data(), control.segment_bytes());
+    let unreadable = |error: Error| doubt(error.to_string());
+    let timeline = timelines::held(data, Lsn(u64::MAX), segment_bytes).map_err(unreadable)?;
+    let timeline = timeline.max(control.known_end().0);
+    let forks = timelines::forks(data, timeline).map_err(unreadable)?;
+    let history = History { timeline, forks, segment_bytes };
+    Ok((control, LocalWal { dirs: vec![data.join("pg_wal")], history }))
+}
+
+/// Where the two histories part. The node may have no WAL after that.
+pub(super) fn fork(own: &LocalWal, writers: &History) -> Option<Lsn> {
+    let History { timeline, forks, .. } = own.history.clone();
+    let endless = Report { term: Term::default(), timeline, lsn: Lsn(u64::MAX), forks };
+    on_history(&endless, writers.timeline, &writers.forks).err()
+}
+
+/// Chooses the bookmark, and reads all WAL since.
+pub(super) fn read(
+    worker: &Worker,
+    control: &ControlFile,
+    own: &LocalWal,
+    fork: Lsn,
+) -> Result<(ControlFile, Mentions), Error> {
+    let mut all = bookmarks::saved(worker.options());
+    Bookmark::of(control.clone(), None).into_iter().for_each(|last| all.add(last));
+    let limit = if worker.breaks("bookmark") { Lsn(u64::MAX) } else { fork };
+    let bookmark = all.before(limit, control).ok_or(Doubt::NoBookmark)?.control.clone();
+    let mut wal = OwnWal::new(&bookmark, fork);
+    let first = own.history.segment_start(bookmark.redo());
+    for at in (first..).step_by(SPAN_BYTES as usize) {
+        worker.report(Step::Bytes("of local WAL read", at - first, fork.0.max(at) - first))?;
+        match own.span(at)? {
+            Some(bytes) if wal.push(&bytes)? => {}
+            _ => break,
+        }
+    }
+    check_rest(own, &wal)?;
+    Ok((bookmark, wal.finish(control.known_end().1)?))
+}
+
+/// Looks for WAL after the end: in its segment, in the next, and in each later one that was begun.
+fn check_rest(own: &LocalWal, wal: &OwnWal) -> Result<(), Error> {
+    let (dir, size) = (&own.dirs[0], own.history.segment_bytes);
+    let last = wal.end().0 / size;
+    for (name, number) in timelines::segments(dir, size)? {
+        let start = number * size;
+        let is_begun = || number <= last + 1 || timelines::has_content(&dir.join(&name), start);
+        if number >= last && name == own.history.file_at(start) && is_begun() {
+            for at in (start..start + size).step_by(SPAN_BYTES as usize) {
+                let bytes = own.span(at)?.ok_or(Doubt::OwnGap(Lsn(at)))?;
+                wal.check_rest(Lsn(at), &bytes)?;
+            }
+        }
+    }
+    Ok(())
+}

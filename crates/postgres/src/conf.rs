@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use quorate_core::log_level;
 
+use crate::file_systems::{FileSystems, SYNCFS};
 use crate::files::{read, replace, sync_dir};
 use crate::limits::WAL_SENDERS_MIN;
 use crate::{Error, PORT, ROLE, ServerOptions, User, tool};
@@ -166,7 +167,9 @@ pub(crate) fn write_into(
         changed |= replace(&dir.join(name), text.as_bytes(), owner)?;
         Ok(())
     };
-    put(FILE, &render(options, settings)?)?;
+    let mut settings = settings.clone();
+    settings.sized.extend(FileSystems::of(dir).map(|_| (SYNCFS.0, SYNCFS.1.to_owned())));
+    put(FILE, &render(options, &settings)?)?;
     put("pg_hba.conf", HBA)?;
     put("pg_ident.conf", &render_ident(&me, owner))?;
     let main = dir.join("postgresql.conf");

@@ -70,6 +70,7 @@ mod work;
 mod deathsig;
 mod environment;
 mod exit_reason;
+mod file_systems;
 mod files;
 mod host_trial;
 mod preload;

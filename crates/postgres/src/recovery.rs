@@ -18,6 +18,7 @@ use quorate_core::{Lsn, TimelineId};
 
 use crate::bootstrap::replace_signal;
 use crate::disk_reserve::room_at;
+use crate::file_systems::{FileSystems, SYNCFS};
 use crate::files::{make, private_dir, read, remove, remove_tree, replace, sync_dir};
 use crate::limits::{PAST_POLL, PAST_STALLED_MAX, PAST_START_MAX, RESTORED_BUFFERS};
 use crate::sql::Admin;
@@ -303,6 +304,7 @@ pub(crate) fn configure(
     let timeline = setup.timeline.map_or("latest".to_owned(), |t| t.to_string());
     let last_record = setup.last_record.to_string();
     let mut lines: Vec<(&str, &str)> = APART.to_vec();
+    lines.extend(FileSystems::of(&options.data_dir).map(|_| SYNCFS));
     let (former, own) = (
         read(&options.data_dir.join(conf::FILE)).unwrap_or_default(),
         options.run_dir.to_string_lossy(),

@@ -9,6 +9,7 @@ use tokio_postgres::SimpleQueryMessage;
 
 use crate::bootstrap::replace_signal;
 use crate::clone::parse_progress;
+use crate::file_systems::FileSystems;
 use crate::files::remove;
 use crate::redo::SavedWal;
 use crate::sql::Remote;
@@ -184,7 +185,10 @@ pub async fn rewind_from(
         Err(e) => Err(e),
     };
     let mut rewound = Rewound::Done;
-    let outcome = tool::run(rewind(options, conn_dir, &[]), None, |line| {
+    // With tablespaces, the rewind may write to a file system that the directory does not use yet.
+    let file_systems = FileSystems::of(&options.data_dir).filter(|_| sources.is_empty());
+    let no_sync = file_systems.as_ref().map(|_| "--no-sync");
+    let outcome = tool::run(rewind(options, conn_dir, no_sync.as_slice()), None, |line| {
         if line.contains("no rewind required") {
             rewound = Rewound::NotRequired;
         }
@@ -198,6 +202,12 @@ pub async fn rewind_from(
     if !outcome.status.success() {
         let status = outcome.status.to_string();
         return Err(Error::RewindFailed { status, output: outcome.output });
+    }
+    if let Some(file_systems) = file_systems
+        && let Err(error) = file_systems.flush().await
+    {
+        let status = "not flushed".to_owned();
+        return Err(Error::RewindFailed { status, output: error.to_string() });
     }
     match saved.and_then(|saved| saved.restore(&options.data_dir)) {
         Ok(0) => {}

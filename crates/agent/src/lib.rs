@@ -48,7 +48,7 @@
 //! - Replication lag: `features/lag.rs` → `core/src/contract.rs`
 //! - The forecast and pacing: `features/pacing.rs` → `core/src/replay/` →
 //!   `gateway/src/client/pacing.rs`; `core/src/forecast.rs`
-//! - A switchover: `term/switchover.rs` → `term/drain.rs`
+//! - A switchover: `term/switchover.rs` → `term/drain.rs` → `term/last_wal.rs`
 
 mod assembly;
 pub mod database;

@@ -34,6 +34,7 @@ mod point_in_time;
 mod postmaster_death;
 mod recovery;
 mod target;
+mod wal_scan;
 mod wal_search;
 
 mod bootstrap;
@@ -140,6 +141,7 @@ pub use timelines::{
     reserve as reserve_timelines, sends,
 };
 pub use wal_directory::place_wal;
+pub use wal_scan::{ReplayableWal, WalScan};
 pub use work::{Patience, Work, last_segment_end};
 
 /// The role that Quorate itself logs in as.

@@ -35,7 +35,7 @@ pub fn asks_from(
 
 /// The redo position and the checkpoint position in `backup_label`. The file exists until a server
 /// has started on copied or rewound data.
-fn label(data_dir: &Path) -> Option<(Lsn, Lsn)> {
+pub(crate) fn label(data_dir: &Path) -> Option<(Lsn, Lsn)> {
     let text = String::from_utf8(read(&data_dir.join("backup_label")).ok()?).ok()?;
     let position = |name: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(name))?;

@@ -125,6 +125,8 @@ pub struct Aggregator {
     hurried: AtomicU64,
     /// Milliseconds between two positions that PostgreSQL learns.
     commit_delay_ms: AtomicU64,
+    /// Lets the tunnels of a switchover outlive their server.
+    pub handover: crate::Handover,
 }
 
 #[derive(Debug, Default)]
@@ -166,6 +168,7 @@ impl Default for Aggregator {
             needed: Notify::new(),
             hurried: AtomicU64::new(0),
             commit_delay_ms: AtomicU64::new(0),
+            handover: crate::Handover::default(),
         }
     }
 }

@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime};
 use bytes::{Buf, BytesMut};
 use quorate_core::limits::LAG_ASK_EVERY;
 use quorate_core::{Lsn, NodeId, Term, TimelineId, report};
-use quorate_wire::backend::{COPY_BOTH, COPY_DATA, Report};
+use quorate_wire::backend::{COPY_BOTH, COPY_DATA, NOTICE, Report};
 use quorate_wire::replication::{FEEDBACK_MAX, FromServer, StatusUpdate, XLOG_HEADER, put_ask};
 use quorate_wire::{Event, FirstPacket, Splitter, Startup, startup};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, timeout};
 
 use crate::feedback::Feedback;
+use crate::last_wal::ToSender;
 use crate::relay_socket::start_replication;
 use crate::stream::Stream;
 use crate::{Aggregator, Error, Level, LinkGuard, Positions, QUORATE_USER, VIRTUAL_STANDBY};
@@ -29,6 +30,7 @@ use crate::{LocalSocket, limits, local_connection};
 /// First byte of a command.
 const QUERY: u8 = b'Q';
 const SENDING: &str = "sending WAL to a standby";
+const READING: &str = "reading WAL for a standby";
 const HEARING: &str = "reading a standby's feedback";
 
 /// One tunnel to serve.
@@ -127,6 +129,7 @@ pub async fn serve_wal<S: Stream>(mut stream: S, serve: Serve) -> Result<Ended, 
     let mut server = LocalSocket::new(server).map_err(Error::io(doing))?;
     server.write_all(&startup.encode()).await.map_err(Error::io(doing))?;
     let (from_server, to_server) = tokio::io::split(server);
+    let to_server = ToSender { stream: to_server, is_stopped: || hands_over(&purpose) };
     let (from_peer, to_peer) = tokio::io::split(stream);
     let sent = AtomicU64::new(verified.0);
     let over = guard.as_mut().map(LinkGuard::over);
@@ -252,13 +255,15 @@ async fn forward(
     let asks = matches!(purpose, Purpose::Follow { .. });
     let mut splitter = Splitter::new();
     let mut chunk = vec![0; limits::WAL_CHUNK];
-    let mut streaming = false;
-    let mut is_idle = false;
+    let (mut streaming, mut is_idle, mut next) = (false, false, None);
     let mut ask = tokio::time::interval(LAG_ASK_EVERY);
     ask.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         let n = tokio::select! {
-            n = from.read(&mut chunk) => n.map_err(Error::io("reading WAL for a standby"))?,
+            n = from.read(&mut chunk) => match n {
+                Err(_) if hands_over(purpose) => 0,
+                n => n.map_err(Error::io(READING))?,
+            },
             _ = ask.tick(), if asks && streaming && splitter.at_boundary() => {
                 let mut question = BytesMut::new();
                 let end = Lsn(sent.load(Ordering::Relaxed));
@@ -272,7 +277,8 @@ async fn forward(
             }
         };
         if n == 0 {
-            return Ok(Ended::Server);
+            let next = next.filter(|_| streaming && splitter.at_boundary());
+            return send_last_wal(to, next, sent, peer, purpose).await;
         }
         let mut rest = &chunk[..n];
         loop {
@@ -281,14 +287,16 @@ async fn forward(
             let part = match step.event {
                 None => break,
                 Some(Event::Head(_)) => continue,
+                Some(Event::End(part)) if part.tag == NOTICE => continue,
                 Some(Event::End(part)) => part,
             };
             if part.tag != COPY_DATA {
                 // Anything else ends a stream, or comes before one.
-                streaming = part.tag == COPY_BOTH;
+                (streaming, next) = (part.tag == COPY_BOTH, None);
             } else if let FromServer::XLogData { start, .. } = FromServer::parse(part.seen)? {
                 let end = start.0.saturating_add((part.len - XLOG_HEADER) as u64);
                 sent.fetch_max(end, Ordering::Relaxed);
+                next = Some(Lsn(end));
                 if std::mem::take(&mut is_idle) {
                     ask.reset();
                 }
@@ -307,6 +315,41 @@ async fn forward(
             aggregator.pause_stream(peer).await;
         }
     }
+}
+
+/// Whether the tunnel's server was stopped for a switchover.
+fn hands_over(purpose: &Purpose) -> bool {
+    matches!(purpose, Purpose::Follow { aggregator, term, .. } if aggregator.handover.of(*term).is_some())
+}
+
+/// Continues a stream at `next`, if its server has ended for a switchover. The tunnel then stays open
+/// for feedback until the term ends.
+async fn send_last_wal(
+    mut to: impl AsyncWrite + Unpin,
+    next: Option<Lsn>,
+    sent: &AtomicU64,
+    peer: NodeId,
+    purpose: &Purpose,
+) -> Result<Ended, Error> {
+    let (Purpose::Follow { aggregator, term, forks, .. }, Some(mut next)) = (purpose, next) else {
+        return Ok(Ended::Server);
+    };
+    // Feedback counts beyond the fork only in a stream of the writer's own timeline.
+    let heard = aggregator.snapshot().links.get(&peer).copied().flatten();
+    let is_current = heard.map(|it| it.at.flush) > forks.last().map(|(_, fork)| *fork);
+    let Some(mut expected) = aggregator.handover.of(*term).filter(|_| is_current) else {
+        return Ok(Ended::Server);
+    };
+    let wal = expected.wait_for(Option::is_some).await.ok().and_then(|wal| wal.clone());
+    let Some(wal) = wal else { return Ok(Ended::Server) };
+    while next < wal.end {
+        let (message, end) =
+            wal.message(next, postgres_clock()).await.map_err(Error::io(READING))?;
+        sent.fetch_max(end.0, Ordering::Relaxed);
+        send(&mut to, &message).await?;
+        next = end;
+    }
+    std::future::pending().await
 }
 
 async fn send(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> Result<(), Error> {

@@ -9,7 +9,9 @@ use std::time::Duration;
 use quorate_agent::term::drain::{LOOK, Patience, finish_reads, name_ended, report, when_finished};
 use quorate_agent::{Agent, Node};
 use quorate_core::authority::Phase;
+use quorate_core::coordinator::{ClusterView, Peer};
 use quorate_core::drain::DrainStage;
+use quorate_core::limits::NODE_SILENT;
 use quorate_core::progress::Stall;
 use quorate_core::state::{Change, State};
 use quorate_gateway::Door;
@@ -96,7 +98,11 @@ impl Drain {
             }
         };
         tokio::select! {
+            biased;
             () = handed_over => {}
+            () = self.majority_is_lost() => {
+                tracing::info!("too few voters are left for a switchover: this node stops");
+            }
             () = self.stalled() => {
                 tracing::warn!("no other node became the writer in time: this node stops anyway");
             }
@@ -120,6 +126,22 @@ impl Drain {
             () = finished => {}
             () = logged => {}
             () = hurry => archived().await,
+        }
+    }
+
+    /// Returns when no election can happen, as when all nodes stop at once.
+    async fn majority_is_lost(&self) {
+        let has_majority = |view: &ClusterView<'_>| {
+            let silence_max = NODE_SILENT.max(view.state.document().suspect_after());
+            let runs = |peer: &Peer| {
+                !peer.gone && peer.heard.is_some_and(|at| view.now.since(at) < silence_max)
+            };
+            let voters = view.voters.iter();
+            let left = voters.filter(|it| **it == view.me || view.peers.get(it).is_some_and(runs));
+            2 * left.count() > view.voters.len()
+        };
+        while self.agent.node.with_view(has_majority) {
+            sleep(LOOK).await;
         }
     }
 

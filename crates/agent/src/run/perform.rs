@@ -3,15 +3,23 @@
 
 use quorate_core::node::Action;
 use quorate_core::state::Change;
+use quorate_core::status::SurrenderReason;
 use quorate_core::{Because, Term};
 use quorate_postgres::Mode;
 
 use super::jobs::Plan;
 use super::memory::Memory;
 use super::messages::Handles;
+use crate::term::last_wal;
 
 /// Performs the actions of one decision, in order.
 pub(super) async fn perform(handles: &Handles, memory: &mut Memory, actions: &[Action]) {
+    if let Some(&Action::Surrender { term, reason: SurrenderReason::Switchover }) = actions.last()
+        && let Some(promoted) = memory.terms.reign.as_ref().map(|reign| reign.promoted)
+    {
+        // Before the fence, which ends the standbys' streams.
+        Box::pin(last_wal::hand_over(&handles.node, term, promoted)).await;
+    }
     for action in actions {
         perform_one(handles, memory, action).await;
     }

@@ -22,6 +22,10 @@ use crate::node::Node;
 use crate::shared::limits::{CATCH_UP_WAIT, CHECKPOINT_WAIT, DRAIN_WAIT, QUIET_WAIT};
 use crate::term::drain::hold_when_quiet;
 
+/// How long a switchover waits for its successor's check of the host. Each database has its own
+/// limit, but there may be thousands.
+const HOST_CHECK_WAIT: Duration = Duration::from_secs(60);
+
 pub(crate) struct Preparation {
     node: Arc<Node>,
     hooks: Arc<dyn TermHooks>,
@@ -112,7 +116,6 @@ impl Preparation {
     }
 
     /// Lets a successor that has just started finish the check of its host, while clients still work.
-    /// Each database's check has a time limit.
     async fn await_check(&self, target: Option<NodeId>) -> Result<(), String> {
         let (node, began) = (&self.node, clock::now());
         if node.parts.consensus.state().baseline.allowed == Some(self.term.next()) {
@@ -123,6 +126,11 @@ impl Preparation {
             let took = clock::now().since(began).as_secs();
             let text =
                 format!("{name} has been checking its collations and libraries for {took} s");
+            if took >= HOST_CHECK_WAIT.as_secs() {
+                return Err(format!(
+                    "{text}: try again later, or skip the check with --allow-unfit"
+                ));
+            }
             self.progress.send_replace(Some(text));
             awaited = Some(name);
             sleep(crate::term::drain::LOOK).await;

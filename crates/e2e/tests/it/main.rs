@@ -85,6 +85,7 @@ mod slots;
 mod standbys;
 mod streams;
 mod subscriptions;
+mod switchover;
 mod tables;
 mod tablespaces;
 mod take_over;

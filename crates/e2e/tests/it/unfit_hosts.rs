@@ -210,6 +210,28 @@ fn a_missing_locale_is_found_by_join_and_by_the_standby() -> Result<()> {
 
 #[test]
 #[ignore = "long, 2 min"]
+fn a_switchover_gives_up_on_a_check_that_takes_minutes() -> Result<()> {
+    let _scenario =
+        Scenario::new("a host that differs must check many databases with locked catalogs");
+    let mut cluster = Cluster::of(2).witness().start()?;
+    let mut locks = Vec::new();
+    for name in (0..22).map(|number| format!("tenant{number}")) {
+        write(&cluster, &format!("CREATE DATABASE {name} STRATEGY file_copy"))?;
+        let mut client = crate::major_version::session(&cluster, "n1", &name)?;
+        client.simple("BEGIN; LOCK pg_depend")?.ok()?;
+        locks.push(client);
+    }
+    equip(&cluster, cluster.node("n2")?.dir(), Host::Usual)?;
+    cluster.stop_quorate("n2")?;
+    cluster.restart("n2")?;
+    cluster.wait_healthy()?;
+    cluster.refuses("n1", &["switchover"], &["for 60 s: try again later", "--allow-unfit"])?;
+    drop(locks);
+    write(&cluster, "CREATE TABLE later ()")
+}
+
+#[test]
+#[ignore = "long, 2 min"]
 fn a_locked_catalog_is_reported_and_stops_only_hosts_that_differ() -> Result<()> {
     let scenario = Scenario::new("a prepared transaction locks a catalog, and all nodes restart");
     let mut cluster = cluster_of([Host::Usual; 3])?;

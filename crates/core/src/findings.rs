@@ -9,6 +9,7 @@
 //! A subsystem whose facts are in neither source reports its own findings, and they travel in its
 //! node's heartbeats. Findings are never stored, so a new kind needs no new storage format.
 
+mod awaited_copy;
 mod backups;
 mod cluster;
 mod copies;
@@ -68,6 +69,7 @@ pub fn findings(knowledge: Knowledge<'_>) -> Vec<Finding> {
     symptoms::find(&scene, &mut all);
     for find in [
         distance::find,
+        awaited_copy::find,
         cluster::find,
         fitness::find,
         copies::find,

@@ -12,6 +12,7 @@ mod archive_pieces;
 mod archives;
 mod attack;
 mod automation;
+mod awaited_copy;
 mod background_jobs;
 mod backup_stores;
 mod backups;

@@ -35,6 +35,7 @@ mod recovery_progress;
 pub mod rehearsal;
 mod settings;
 pub mod spare;
+pub mod stopped;
 mod tail;
 mod version;
 pub(crate) mod wake_postmaster;

@@ -53,6 +53,13 @@ pub async fn keep(options: &ServerOptions, control: &ControlData) -> Result<(), 
         tracing::warn!("the unlogged tables will be empty, because one has used a GiST index");
         return Ok(());
     }
+    // `quorate recover` may have added a later writer's WAL from the archive.
+    if controldata::log_end(options, control)
+        .await?
+        .is_some_and(|(timeline, _)| timeline != control.timeline)
+    {
+        return Ok(());
+    }
     let linked = with_files(options, link_all).await?;
     if linked.is_empty() {
         return Ok(());

@@ -5,10 +5,12 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use quorate_agent::Node;
+use quorate_agent::database::stopped;
 use quorate_agent::shared::durable_file;
 use quorate_api::cluster::Released;
+use quorate_core::Lsn;
 use quorate_postgres::{Claim, ServerOptions};
 
 use crate::config::Config;
@@ -30,6 +32,7 @@ pub const SERVICE_LEFT: &str = " If this command ran on another host";
 pub(crate) async fn of_running(node: &Node, dir: &Path, is_last: bool) -> Result<Released> {
     let (config, database) =
         (Config::load(dir)?, node.parts.database.as_ref().context("no database")?);
+    stopped::refuse_half_patched(&database.options)?;
     // A shutdown ends the commits that wait, and no client may take that for a confirmation.
     node.parts.gate.close();
     database.retire().await;
@@ -52,11 +55,14 @@ pub async fn of_stopped(config: &Config) -> Result<Released> {
     let (options, me) = (options_of_any(config)?, config.file.name);
     let record = Record::of_present_data(config)?;
     if !config.released_file().exists() {
+        stopped::refuse_half_patched(&options)?;
         let is_primary = match record.filter(|record| record.stage != Stage::Done) {
             Some(record) => !record.is_standby,
             None => match offline::read_state(config).await?.nodes {
                 // Nobody can have joined without this node's vote, so its own store knows.
-                nodes if nodes.keys().eq([&me]) => true,
+                nodes if nodes.keys().eq([&me]) => {
+                    refuse_unreplayed(&options).await.map(|()| true)?
+                }
                 nodes if !nodes.contains_key(&me) => false,
                 _ => bail!(
                     "{me} is not running, and other nodes may need its data. Start Quorate, and run \
@@ -80,6 +86,19 @@ pub async fn of_stopped(config: &Config) -> Result<Released> {
     }
     restore_service(config)?;
     released(config, &options, false)
+}
+
+/// A primary's recovery stays on the timeline of its control file, so it would drop the WAL of a later
+/// one, such as `quorate recover` may have fetched.
+async fn refuse_unreplayed(options: &ServerOptions) -> Result<()> {
+    let control = quorate_postgres::read_control_data(options).await?;
+    let held = quorate_postgres::position_at(options, Lsn(u64::MAX), control.segment_bytes)?.tli;
+    ensure!(
+        held <= control.timeline.max(control.min_recovery_timeline),
+        "PostgreSQL has yet to replay the WAL of timeline {held}. Start Quorate, and run `quorate \
+         standalone` again when this node writes"
+    );
+    Ok(())
 }
 
 /// Lets the former service start a released directory again.

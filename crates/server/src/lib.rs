@@ -55,6 +55,7 @@ pub mod start;
 mod subsystems;
 mod superseded;
 mod supervision;
+pub mod survivors;
 pub mod take_over;
 pub mod text_file;
 pub mod tls;

@@ -268,7 +268,7 @@ fn cluster_number(dir: &std::path::Path, identity: &Identity) -> Result<u64> {
 }
 
 /// Address of every member's link port. This node's `routes` replace the published addresses.
-fn peers(config: &Config, state: &State) -> BTreeMap<NodeId, String> {
+pub(crate) fn peers(config: &Config, state: &State) -> BTreeMap<NodeId, String> {
     let route = |name: &NodeId, link: &String| {
         config.file.routes.get(name).cloned().unwrap_or_else(|| link.clone())
     };

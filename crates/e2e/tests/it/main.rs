@@ -68,6 +68,7 @@ mod quiet;
 mod random;
 mod reach;
 mod reads;
+mod recover;
 mod regions;
 mod regress;
 mod rejoin;

@@ -584,6 +584,8 @@ pub struct RecoverArgs {
     /// gone for good. Default: archive into a new folder, and turn archive_mode off.
     #[arg(long)]
     pub keep_archive: bool,
+    #[command(flatten)]
+    pub copies: recover::CopiesArgs,
     /// Do not ask for confirmation.
     #[arg(long)]
     pub yes: bool,

@@ -1,6 +1,8 @@
 //! Ways to leave a cluster: `quorate recover --force-new-epoch`, and `quorate backup new-folder`.
 
 use anyhow::{Result, bail};
+use copies::Copies;
+pub use copies::CopiesArgs;
 use parting::Parting;
 use quorate_api::backups::NewArchiveFolder;
 use quorate_server::config::Config;
@@ -11,7 +13,10 @@ use serde_json::json;
 
 use super::{Global, RecoverArgs, api_client, operate};
 
+mod archived;
+mod copies;
 mod parting;
+mod peers;
 
 /// `quorate recover --force-new-epoch`.
 pub(crate) async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
@@ -21,7 +26,10 @@ pub(crate) async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
     }
     // The node must not start while the question below waits for its answer.
     let _lock = quorate_server::lock::take(&config.dir)?;
-    let before = offline::read_state(&config).await?;
+    let mut before = offline::read_state(&config).await?;
+    let copies = Box::pin(Copies::examine(global, &config, &before, &args.copies)).await?;
+    // The archive may have timelines that this node has never heard of.
+    before.authority.timeline_max = before.authority.timeline_max.max(copies.timeline());
     let authority = &before.authority;
     let others: Vec<_> = before.nodes.keys().filter(|n| **n != config.file.name).collect();
     let position = offline::local_wal_end(&config).await;
@@ -29,8 +37,9 @@ pub(crate) async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
         "This command makes {me} the only node of cluster {id} and starts a new epoch.\n\
          The command removes {others}. A removed node that still runs can be a second writer \
          (split brain): make sure that removed nodes never come back.\n\
-         {me} knows of term {term} (writer {writer}); its WAL ends at {position}. Later commits \
-         are lost permanently.",
+         {me} knows of term {term} (writer {writer}); its WAL ends at {position}.{found}\n\
+         Any other commits are lost permanently.",
+        found = on_new_lines(&copies.notes),
         me = config.file.name,
         id = before.cluster_id,
         others = quorate_core::because::list(others),
@@ -41,12 +50,15 @@ pub(crate) async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
     let altered = options.as_ref().is_some_and(quorate_postgres::archives_by_own_files);
     let parting =
         Parting::of(&before, config.file.name, args.keep_archive, altered, folder_suffix()?);
-    let notes: String = parting.notes.iter().map(|note| format!("\n{note}")).collect();
-    operate::confirm(&(question + &notes), args.yes)?;
+    operate::confirm(&(question + &on_new_lines(&parting.notes)), args.yes)?;
+    let mut lines = copies.notes.clone();
+    let has_fetched = tokio::task::spawn_blocking(|| copies.gather()).await??;
+    let position = if has_fetched { offline::local_wal_end(&config).await } else { position };
     if let Some(options) = options.filter(|_| altered && !args.keep_archive) {
         quorate_postgres::stop_own_archiving(&options)?;
     }
-    let Parting { changes, archive, former, notes: lines } = parting;
+    let Parting { changes, archive, former, notes } = parting;
+    lines.extend(notes);
     let term = Box::pin(offline::force_epoch(&config, before, changes, &position)).await?;
     if global.json {
         let result = json!({ "term": term, "log_end": position, "archive": archive,
@@ -59,6 +71,10 @@ pub(crate) async fn recover(global: &Global, args: RecoverArgs) -> Result<()> {
         println!("{} starts over in term {term}; next: {start}", config.file.name);
     }
     Ok(())
+}
+
+fn on_new_lines(notes: &[String]) -> String {
+    notes.iter().flat_map(|note| ["\n", note]).collect()
 }
 
 /// `quorate backup new-folder`.

@@ -36,6 +36,7 @@ mod recovery_progress;
 pub mod rehearsal;
 mod settings;
 pub mod spare;
+pub mod stopped;
 mod tail;
 pub(crate) mod transfers;
 mod version;

@@ -36,6 +36,7 @@ mod point_in_time;
 mod postmaster_death;
 mod recovery;
 mod target;
+mod wal_scan;
 mod wal_search;
 
 mod bootstrap;
@@ -73,6 +74,7 @@ mod work;
 mod deathsig;
 mod environment;
 mod exit_reason;
+mod file_systems;
 mod files;
 mod host_trial;
 mod preload;
@@ -143,6 +145,7 @@ pub use timelines::{
     reserve as reserve_timelines, sends,
 };
 pub use wal_directory::place_wal;
+pub use wal_scan::{ReplayableWal, WalScan};
 pub use work::{Patience, Work, last_segment_end};
 
 /// The role that Quorate itself logs in as.

@@ -49,15 +49,43 @@ impl FileSystems {
         Ok(Some(Self(opened)))
     }
 
-    /// Makes all their files durable.
+    /// Makes all their files durable, in a thread of its own.
     pub(crate) async fn flush(self) -> Result<(), Error> {
-        for (path, dir) in self.0 {
-            let flush = move || Ok(rustix::fs::syncfs(dir)?);
-            let flushed = tokio::task::spawn_blocking(flush).await;
-            flushed.unwrap_or_else(|lost| Err(lost.into())).map_err(Error::io("sync", &path))?;
-        }
-        Ok(())
+        let flushed = tokio::task::spawn_blocking(move || self.flush_here()).await;
+        flushed.map_err(|lost| Error::NotRunning(lost.to_string()))?
     }
+
+    /// The same in this thread.
+    pub(crate) fn flush_here(&self) -> Result<(), Error> {
+        self.0.iter().try_for_each(|(path, dir)| {
+            rustix::fs::syncfs(dir).map_err(|error| Error::io("sync", path)(error.into()))
+        })
+    }
+}
+
+/// The slow way. Like PostgreSQL, it follows only the links of the WAL and of tablespaces, and skips
+/// what belongs to other users.
+pub(crate) fn flush_each_file(data_dir: &Path) -> Result<(), Error> {
+    let mut paths = vec![data_dir.to_owned()];
+    while let Some(path) = paths.pop() {
+        let mut flush = || {
+            let is_followed = path == data_dir
+                || path == data_dir.join("pg_wal")
+                || path.parent() == Some(&data_dir.join("pg_tblspc"));
+            let found = if is_followed { path.metadata() } else { path.symlink_metadata() }?;
+            if found.is_dir() {
+                paths.extend(entries(&path)?);
+            } else if !found.is_file() {
+                return Ok(());
+            }
+            File::open(&path)?.sync_all()
+        };
+        let skipped = [io::ErrorKind::PermissionDenied, io::ErrorKind::NotFound];
+        if let Some(error) = flush().err().filter(|error| !skipped.contains(&error.kind())) {
+            return Err(Error::io("sync", &path)(error));
+        }
+    }
+    Ok(())
 }
 
 fn entries(dir: &Path) -> io::Result<Vec<PathBuf>> {

@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 
 use anyhow::{Result, ensure};
 use quorate_postgres::ServerOptions;
+use quorate_postgres::transfer::has_patch;
 
 use super::directory::{REWOUND, SPOILT};
 
@@ -16,10 +17,6 @@ pub fn refuse_half_patched(options: &ServerOptions) -> Result<()> {
         options.data_dir.display()
     );
     Ok(())
-}
-
-fn has_patch(options: &ServerOptions) -> bool {
-    options.data_dir.with_extension("patch").exists()
 }
 
 /// Whether a rewind or a rebuild has begun, and has not ended.

@@ -130,11 +130,11 @@ fn unfinished_data_is_refused_unless_the_archive_completes_it() -> Result<()> {
     add(&cluster, 44)?;
     cluster.power_loss()?;
     let data = cluster.node("n3")?.data_dir();
-    fs::write(data.with_extension("patch"), "")?;
+    fs::write(data.join("global/pgsql_tmp.quorate-patch"), "")?;
     for command in [&with("--accept-loss")[..], &["standalone", "--yes"]] {
         cluster.refuses("n3", command, &["half patched", "quorate run"])?;
     }
-    fs::rename(data.with_extension("patch"), data.with_extension("spoilt"))?;
+    fs::rename(data.join("global/pgsql_tmp.quorate-patch"), data.with_extension("spoilt"))?;
     cluster.refuses("n3", &with("--accept-loss"), &["a rewind or a rebuild has not finished"])?;
 
     scenario.step("its pages are newer than its WAL");

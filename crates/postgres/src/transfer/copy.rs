@@ -119,10 +119,12 @@ fn fill(worker: &Worker, source: &Source, into: &Path, rate: Option<u64>) -> Res
     let (timeline, version) = (history.timeline, listing::version(worker.options(), &control));
     let (own, writers) = (listing::of(into, &version)?, source.listing(&version)?);
     let plan = FilePlan::new((&own, &writers), Basis::Copy, &control, &BTreeSet::new())?;
-    let mut target = Directory::open(into)?;
+    let mut target = Directory::open(worker, into)?;
     target.edit("pg_wal", Edit::Remove)?;
     target.edit("pg_wal/archive_status", Edit::Directory)?;
     target.shape(&plan)?;
+    // Only now does it have the layout that shows its file systems.
+    let mut target = Directory::open(worker, into)?;
     let mut fetch = Fetch::new(worker, source, NewWal::new(history, control.redo()));
     fetch.wal.fetch_histories(timeline.0, source, &mut target)?;
     let local = Local { edited: (into, &own), former: Some(worker.data()) };

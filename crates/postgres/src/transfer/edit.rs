@@ -1,6 +1,5 @@
 //! Changes to the files of a data directory. A sequence of them can be repeated from its beginning.
 
-use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
@@ -11,7 +10,9 @@ use quorate_wal::ControlFile;
 use quorate_wal::patch::{Bookmark, Bookmarks, Entry, FilePlan};
 
 use super::bookmarks;
-use crate::{Error, tablespaces};
+use super::worker::Worker;
+use crate::Error;
+use crate::file_systems::{FileSystems, flush_each_file};
 
 /// One change to a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,28 +63,19 @@ pub(super) struct Directory {
     /// As in PostgreSQL, the group may read new files if it may read the directory.
     mode: u32,
     open: Option<(String, File)>,
-    /// One directory on each disk. `syncfs` reports only errors that follow their opening.
-    disks: Vec<File>,
+    disks: Option<FileSystems>,
 }
 
 impl Directory {
-    pub(super) fn open(root: &Path) -> Result<Self, Error> {
-        let (mut devices, mut disks) = (BTreeSet::new(), Vec::new());
-        let within = ["", "base", "pg_wal"].map(|name| root.join(name));
-        for path in within.into_iter().chain(tablespaces::links(root)).filter(|it| it.exists()) {
-            let dir = File::open(&path).map_err(Error::io("open", &path))?;
-            if devices.insert(dir.metadata().map_err(Error::io("read", &path))?.dev()) {
-                disks.push(dir);
-            }
-        }
+    pub(super) fn open(worker: &Worker, root: &Path) -> Result<Self, Error> {
+        let disks = FileSystems::of(root).filter(|_| !worker.breaks("syncfs"));
         let mode = fs::metadata(root).map_err(Error::io("read", root))?.mode() & 0o750;
         Ok(Self { root: root.to_owned(), mode, open: None, disks })
     }
 
-    /// Makes all files durable, with one call for each disk.
+    /// Makes all files durable.
     pub(super) fn flush(&self) -> Result<(), Error> {
-        let flushed = self.disks.iter().try_for_each(rustix::fs::syncfs);
-        flushed.map_err(|error| Error::io("flush", &self.root)(error.into()))
+        self.disks.as_ref().map_or_else(|| flush_each_file(&self.root), FileSystems::flush_here)
     }
 
     fn file(&mut self, path: &str) -> io::Result<&File> {

@@ -53,7 +53,7 @@ pub(super) fn run(worker: &Worker, source: &Source) -> Result<Option<Moved>, Err
     }
     if !worker.breaks("first flush") {
         worker.report(Step::Waiting("flushing the data directory"))?;
-        Directory::open(worker.data())?.flush()?;
+        Directory::open(worker, worker.data())?.flush()?;
     }
     let mut patch = Unfinished::create(worker)?;
     let moved = fill(worker, (source, history), &own, &mut patch)?;

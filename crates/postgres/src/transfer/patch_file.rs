@@ -137,7 +137,7 @@ pub(super) fn settle(worker: &Worker) -> Result<(), Error> {
         Ok(())
     };
     decode(opened()?, count).map_err(unreadable)??;
-    let mut directory = Directory::open(worker.data())?;
+    let mut directory = Directory::open(worker, worker.data())?;
     sync_dir(&global)?;
     // No program starts on the files until they are complete.
     directory.edit(ControlFile::PATH, Edit::Remove)?;

@@ -68,7 +68,7 @@ async fn each_rule_is_needed() {
 }
 
 #[tokio::test]
-#[ignore = "long"]
+#[ignore = "long, xfs"]
 async fn both_flushes_are_needed() {
     assert!(host::can_lose_power(), "this test needs root, a loop device and xfs_io");
     needed("first flush", true).await;

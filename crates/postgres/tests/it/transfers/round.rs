@@ -143,7 +143,7 @@ impl Round {
             let is_due = ["step", "answer"].contains(&what)
                 && count.fetch_add(1, Ordering::Relaxed) == steps;
             cut.iter().filter(|_| is_due).for_each(|disk| disk.cut_power());
-            is_due || what == self.without
+            is_due || what == self.without || what == "syncfs" && self.every(5, 3)
         });
         let before = fs::read(data.join("global/pg_control")).unwrap();
         let mut moved = transfers.patch(socket, drop).await;

@@ -1,5 +1,5 @@
 //! A table that exceeds the nodes' buffers, and a batch job that rewrites it during a round. Faults
-//! then meet standbys with WAL to replay, checkpoints with work to do, and long rewinds.
+//! then meet standbys with WAL to replay, checkpoints with work to do, and large patches.
 //!
 //! Each batch adds one to all rows of a range. So the rows of a range are always equal, and their
 //! value counts the range's commits.
@@ -11,12 +11,11 @@ use anyhow::{Result, anyhow, ensure};
 use quorate_history::Outcome;
 
 use super::client::{Client, Scene, number};
+use super::prepared::{PLACES, Preparer};
 use crate::Cluster;
 use crate::random::Random;
 
-/// How long a node may take to return. It must rewind, and then overtake the batch job.
-pub(super) const REJOIN: Duration = Duration::from_secs(240);
-/// A node's disk, which must hold the WAL of that time.
+/// A node's disk, which must hold the WAL until a node has returned.
 pub(super) const DISK_MIB: u32 = 2048;
 
 /// In `public`, so that each round compares its copies.
@@ -33,10 +32,14 @@ const CLIENTS: usize = 2;
 const BURST_BATCHES: usize = 8;
 const BURST_PAUSE: Duration = Duration::from_secs(8);
 
-/// Shrinks the buffers of a new cluster.
+/// Shrinks the buffers of a new cluster, and allows prepared transactions.
 pub(super) fn configure(cluster: &Cluster) -> Result<()> {
     cluster.command_until_done("n1", &["config", "set", "postgresql.max_wal_size", WAL_SIZE])?;
     cluster.command_until_done("n1", &["config", "set", "postgresql.shared_buffers", BUFFERS])?;
+    cluster.command_until_done(
+        "n1",
+        &["config", "set", "postgresql.max_prepared_transactions", PLACES],
+    )?;
     cluster.command_until_done("n1", &["restart", "--rolling"])?;
     cluster.wait_healthy().map(drop)
 }
@@ -45,6 +48,7 @@ pub(super) fn configure(cluster: &Cluster) -> Result<()> {
 pub(super) struct BatchJob {
     before: Vec<Range>,
     clients: Vec<JoinHandle<Vec<Batch>>>,
+    preparer: Preparer,
 }
 
 /// The number of a range, and what its client knows about the update.
@@ -75,7 +79,11 @@ impl BatchJob {
             let client = Client::new(scene, number, Vec::new(), Random::new(random.number()));
             std::thread::spawn(move || work(client))
         });
-        Ok(Self { before, clients: clients.collect() })
+        Ok(Self {
+            before,
+            clients: clients.collect(),
+            preparer: Preparer::start(scene, reader, seed)?,
+        })
     }
 
     /// Waits for the clients, and compares their answers with the table.
@@ -84,6 +92,7 @@ impl BatchJob {
         for client in self.clients {
             batches.extend(client.join().map_err(|_| anyhow!("a client failed"))?);
         }
+        self.preparer.finish(reader)?;
         // A batch whose client has given up may still commit.
         reader.insist(&format!("DO 'BEGIN LOCK {TABLE} IN SHARE MODE; END'"))?;
         let acknowledged = judge(&self.before, &batches, &read(reader)?)?;

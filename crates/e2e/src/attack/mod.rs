@@ -28,6 +28,7 @@ mod data;
 pub mod drivers;
 mod features;
 pub mod nemesis;
+mod prepared;
 pub mod recorder;
 pub mod round;
 pub mod verdict;

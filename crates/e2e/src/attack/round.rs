@@ -11,7 +11,7 @@ use quorate_history::ambiguous::{self, Answers};
 use quorate_history::{Fault, Moment, Recorded, Report};
 
 use super::client::{Client, Clock, PLACE, Scene, pace};
-use super::data::{self, BatchJob};
+use super::data::BatchJob;
 use super::drivers::{Applications, Driver, DriverReport, FULL_MIX};
 use super::nemesis::{Nemesis, Striker};
 use super::workloads::{Kind, Workload};
@@ -39,13 +39,6 @@ pub struct Plan {
     pub nemeses: Vec<Nemesis>,
     /// How long faults go on.
     pub length: Duration,
-}
-
-impl Plan {
-    /// How long the cluster may take to recover from a fault.
-    fn rejoin(&self) -> Duration {
-        if self.with_data { data::REJOIN } else { limits::REJOIN }
-    }
 }
 
 /// One workload's outcome.
@@ -133,7 +126,7 @@ pub fn run(cluster: &mut Cluster, plan: Plan, clock: Clock, stop: &AtomicBool) -
         note(
             &mut trouble,
             "after the faults",
-            cluster.wait_healthy_within(plan.rejoin()).map(drop),
+            cluster.wait_healthy_within(limits::REJOIN).map(drop),
         );
         note(&mut trouble, "after the faults", flows(cluster, &running));
         note(&mut trouble, "after the faults", applications.wait_for_writes());
@@ -280,9 +273,9 @@ fn attack(
         }
         // Sometimes the next fault begins before all nodes have recovered.
         let recovered = if striker.random.below(2) == 0 {
-            striker.cluster.wait_healthy_within(plan.rejoin()).map(drop)
+            striker.cluster.wait_healthy_within(limits::REJOIN).map(drop)
         } else {
-            striker.cluster.wait_writer_within(plan.rejoin()).map(drop)
+            striker.cluster.wait_writer_within(limits::REJOIN).map(drop)
         };
         if let Err(error) = recovered
             && !stop.load(Ordering::Relaxed)
@@ -305,7 +298,7 @@ fn fail_over_slowly(
     trouble: &mut Vec<String>,
 ) -> Result<Option<Duration>> {
     if plan.slowness.is_some() && trouble.is_empty() && !striker.stop.load(Ordering::Relaxed) {
-        let healthy = striker.cluster.wait_healthy_within(plan.rejoin());
+        let healthy = striker.cluster.wait_healthy_within(limits::REJOIN);
         match healthy.and_then(|_| striker.lose_writer()) {
             Ok(pause) => return Ok(Some(pause)),
             Err(error) => trouble.push(format!("the loss of the writer: {error:#}")),

@@ -348,6 +348,7 @@ fn a_log_that_ends_too_early_to_start_is_completed() -> Result<()> {
     flows(&cluster, &workload)?;
     // Its data becomes newer than the WAL from which it would start.
     let at_n1 = cluster.node("n1")?.socket_dir();
+    local::query(&at_n1, "SELECT pg_catalog.pg_switch_wal()")?;
     local::query(&at_n1, "CHECKPOINT")?;
     let filler = "CREATE TABLE filler AS SELECT i, repeat('x', 100) FROM generate_series(1, 5000) i; \
                   GRANT SELECT ON filler TO PUBLIC";

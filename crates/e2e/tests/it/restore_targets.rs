@@ -287,3 +287,46 @@ fn a_rescue_host_needs_only_the_old_key_and_no_library() -> Result<()> {
     let beyond = [&rescue[..], &[text(&old)?], &set].concat();
     refusal(restore(&cluster, "n1", "look", &beyond), "can decrypt the file").map(drop)
 }
+
+#[test]
+#[ignore = "long, pg18"]
+fn a_transaction_that_is_prepared_during_a_backup_is_restored() -> Result<()> {
+    let _scenario = Scenario::new(
+        "transactions are prepared and checkpoints pass while a backup runs on PostgreSQL 18: a \
+         restore has all of them",
+    );
+    let cluster = Cluster::of(1).postgres_bin("n1", &quorate_e2e::needs::pg18()?).start()?;
+    archive(&cluster, "")?;
+    cluster.command("n1", &["config", "set", "postgresql.max_prepared_transactions", "200"])?;
+    cluster.command("n1", &["config", "set", "backup.max_rate_mb", "8"])?;
+    cluster.command_until_done("n1", &["restart", "--rolling"])?;
+    write(&cluster, PRECIOUS)?;
+    let socket = cluster.node("n1")?.socket_dir();
+    let prepared = std::thread::scope(|scope| {
+        let backup = scope.spawn(|| cluster.command_until_done("n1", &["backup"]));
+        let mut count = 0;
+        while !backup.is_finished() && count < 200 {
+            if local::one(&socket, "SELECT count(*) FROM pg_stat_progress_basebackup")? != "0" {
+                local::query(&socket, "SELECT txid_current()")?;
+                local::query(
+                    &socket,
+                    &format!(
+                        "BEGIN; INSERT INTO precious VALUES ({count}); PREPARE TRANSACTION '{count}'"
+                    ),
+                )?;
+                local::query(&socket, "CHECKPOINT")?;
+                count += 1;
+            }
+        }
+        backup.join().ok().context("the backup has panicked")?.map(|_| count)
+    })?;
+    cluster.command("n1", &["backup", "point", "after"])?;
+    let found = restored(
+        &cluster,
+        &["--to", "after"],
+        "postgres",
+        "SELECT count(*) FROM pg_prepared_xacts",
+    )?;
+    ensure!(prepared > 0 && found == prepared.to_string(), "{found} of {prepared}");
+    Ok(())
+}

@@ -1,11 +1,11 @@
 //! Tests of a node's decisions.
 
 use quorate_core::authority::Phase;
-use quorate_core::document::RewindMethod;
+use quorate_core::document::{Document, RewindMethod};
 use quorate_core::node::{
     Action, Data, Decision, Feed, Job, NodeView, OwnReign, Promise, Server, decide, intake,
 };
-use quorate_core::state::{NodeKind, State};
+use quorate_core::state::{DocumentVersion, NodeKind, State};
 use quorate_core::status::{Doing, Surrender, SurrenderReason};
 use quorate_core::{Lsn, Policy, Report, Rule, Term, TimelineId};
 
@@ -148,8 +148,8 @@ fn diverged_data_is_replaced_in_one_step_until_the_writer_serves() {
     for server in [Server::Standby, Server::Down] {
         assert_eq!(steps(&state, server), [None, patch.clone(), patch.clone()]);
     }
-    let document = &mut state.documents.back_mut().unwrap().document;
-    std::sync::Arc::make_mut(document).rewind_method = Some(RewindMethod::PgRewind);
+    let document = Document { rewind_method: Some(RewindMethod::PgRewind), ..Document::default() };
+    state.documents.push_back(DocumentVersion { version: 1, at: 0, document: document.into() });
     let expected = [None, Some(Action::Clone { from, term }), Some(Action::Rewind { from, term })];
     assert_eq!(steps(&state, Server::Standby), expected);
 }

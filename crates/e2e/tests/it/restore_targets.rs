@@ -300,7 +300,7 @@ fn a_transaction_that_is_prepared_during_a_backup_is_restored() -> Result<()> {
     cluster.command("n1", &["config", "set", "postgresql.max_prepared_transactions", "200"])?;
     cluster.command("n1", &["config", "set", "backup.max_rate_mb", "8"])?;
     cluster.command_until_done("n1", &["restart", "--rolling"])?;
-    write(&cluster, PRECIOUS)?;
+    write(&cluster, &format!("{PRECIOUS}; GRANT INSERT ON precious TO PUBLIC"))?;
     let socket = cluster.node("n1")?.socket_dir();
     let prepared = std::thread::scope(|scope| {
         let backup = scope.spawn(|| cluster.command_until_done("n1", &["backup"]));

@@ -18,7 +18,7 @@ use super::fetch::{Fetch, Local, Moved};
 use super::new_wal::NewWal;
 use super::source::{Session, Source};
 use super::worker::Worker;
-use super::{Step, Transfers, listing};
+use super::{Step, Transfers, doubt, listing};
 use crate::redo::SavedWal;
 use crate::staging::Staging;
 use crate::tablespaces::{self, Place, Tablespace, base};
@@ -111,6 +111,11 @@ fn link_tablespaces(into: &Path, links: &[(OsString, PathBuf)]) -> std::io::Resu
 }
 
 fn fill(worker: &Worker, source: &Source, into: &Path, rate: Option<u64>) -> Result<Moved, Error> {
+    let major = source.file("PG_VERSION")?.unwrap_or_default();
+    // The copy would miss that version's directories in the tablespaces.
+    if major.trim_ascii() != worker.options().install.major().to_string().as_bytes() {
+        return Err(doubt("the writer has another major version"));
+    }
     source.keep_wal()?;
     worker.report(Step::Waiting("waiting for the writer's checkpoint"))?;
     source.checkpoint()?;

@@ -97,7 +97,11 @@ pub(super) struct Source {
 impl Source {
     /// Keeps the WAL since the last checkpoint, while the session lasts.
     pub(super) fn keep_wal(&self) -> Result<(), Error> {
-        self.value("create a temporary slot", KEEP_WAL).map(drop)
+        match self.value("create a temporary slot", KEEP_WAL) {
+            // No slot is free. `wal_keep_size` is usually enough, and a gap would be noticed.
+            Err(error) if error.has_code(&SqlState::CONFIGURATION_LIMIT_EXCEEDED) => Ok(()),
+            created => created.map(drop),
+        }
     }
 
     pub(super) fn checkpoint(&self) -> Result<(), Error> {

@@ -10,7 +10,7 @@ use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use tokio::sync::{oneshot, watch};
 
-use super::{Transfers, Turn};
+use super::{Transfers, Turn, doubt};
 use crate::{Error, ServerOptions, User};
 
 /// What a patch or a copy does now.
@@ -73,7 +73,7 @@ impl Transfers {
             let became = worker.options().run_as.as_ref().map_or(Ok(()), act_as);
             let became =
                 became.map_err(Error::io("take the rights of the owner of", worker.data()));
-            let _ = answer.send(became.and_then(|()| work(&worker)));
+            let _ = answer.send(became.and_then(|()| work(&worker)).map_err(doubt_if_lasting));
             drop(turn);
         };
         let failed = || Error::io("run a thread for", &self.options.data_dir);
@@ -84,6 +84,16 @@ impl Transfers {
             step.into_iter().for_each(&mut progress);
         }
         answered.await.map_err(|error| failed()(io::Error::other(error)))?
+    }
+}
+
+/// Another try would meet the same file of another user, but a new directory has none.
+fn doubt_if_lasting(error: Error) -> Error {
+    match &error {
+        Error::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
+            doubt(format!("PostgreSQL's user {error}: {source}"))
+        }
+        _ => error,
     }
 }
 

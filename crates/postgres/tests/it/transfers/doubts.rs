@@ -127,6 +127,21 @@ async fn a_file_number_that_both_have_used_gets_the_writers_rows() {
 }
 
 #[tokio::test]
+async fn an_unreadable_directory_is_refused_but_no_slot_is_needed() {
+    let root = memory();
+    let (a, b) = diverged(root.path(), &["DELETE FROM t"]).await;
+    let closed = a.options.data_dir.join("closed");
+    std::os::unix::fs::DirBuilderExt::mode(&mut fs::DirBuilder::new(), 0o000)
+        .create(&closed)
+        .unwrap();
+    assert_refused(&a, &b, "cannot list").await;
+    fs::remove_dir(closed).unwrap();
+    b.sql("SELECT pg_create_physical_replication_slot('s' || n) FROM generate_series(1, 32) n")
+        .await;
+    a.transfers.patch(&b.options.run_dir, drop).await.unwrap().unwrap();
+}
+
+#[tokio::test]
 async fn a_damaged_patch_is_not_applied() {
     let root = memory();
     let (a, b) = diverged(root.path(), &["DELETE FROM t"]).await;

@@ -132,7 +132,24 @@ impl FilePlan {
                 plan.add_file(path, (size_of(own, path), size), basis, control);
             }
         }
+        if is_patch {
+            plan.add_first_pages(own, writers);
+        }
         Ok(plan)
+    }
+
+    /// SP-GiST notes pages with free space in its first page, without any WAL. An insert fails if such a
+    /// page is gone, so each relation that shrinks gets the writer's first page.
+    fn add_first_pages(&mut self, own: &Listing, writers: &Listing) {
+        let shrinking = own.keys().filter(|path| size_of(own, path) > size_of(writers, path));
+        let relations: BTreeSet<_> =
+            shrinking.filter_map(|path| Some(main_fork(path)?.0)).collect();
+        let firsts =
+            relations.iter().filter_map(|it| relation_stem(self.relations.get(it)?.first()?));
+        for path in firsts.filter(|path| size_of(writers, path) >= PAGE_BYTES) {
+            let path = path.to_owned();
+            self.fetch.push(Span { path, bytes: 0..PAGE_BYTES, compared_end: 0, pads: true });
+        }
     }
 
     fn add_file(

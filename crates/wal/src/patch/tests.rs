@@ -156,7 +156,13 @@ fn a_patch_fetches_named_pages_and_missing_ends() {
                base/6 pg_replslot/old postgresql.conf=1";
     let writers = "base/5/77=100 base/5/77.1=20 base/5/78=5 base/5/79=4 base/5/99=1 other.conf=1";
     let plan = plan(own, writers, Basis::Patch(&mentions)).unwrap();
-    let expected = ["base/5/77 3..5", "base/5/77.1 5..6", "base/5/77.1 10..20", "base/5/78 2..5"];
+    let expected = [
+        "base/5/77 3..5",
+        "base/5/77.1 5..6",
+        "base/5/77.1 10..20",
+        "base/5/78 2..5",
+        "base/5/79 0..1",
+    ];
     assert_eq!(fetched(&plan), expected);
     assert_eq!(plan.shape, listing("base/5/77.1=20 base/5/79=4"));
     assert_eq!(plan.remove, ["base/5/80", "base/5/99", "pg_replslot/old"]);

@@ -14,7 +14,7 @@ const ROWS: &str = "SELECT count(*) FROM t";
 /// `a` runs these statements after `b` has lost its stream. Then `b` writes, and `a` is stopped.
 async fn diverged(root: &Path, statements: &[&str]) -> (Host, Host) {
     let a = Host::writer(root, "1MB").await;
-    a.sql("CREATE TABLE t AS SELECT generate_series(1, 10) i").await;
+    a.sql("CREATE TABLE t AS SELECT generate_series(1, 10) i; CREATE INDEX ON t USING spgist (point(i, i))").await;
     let b = Host::standby(root, "b", "16MB", &a).await;
     b.reach(&a).await;
     b.detach().await;
@@ -139,6 +139,18 @@ async fn an_unreadable_directory_is_refused_but_no_slot_is_needed() {
     b.sql("SELECT pg_create_physical_replication_slot('s' || n) FROM generate_series(1, 32) n")
         .await;
     a.transfers.patch(&b.options.run_dir, drop).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn an_sp_gist_index_forgets_its_diverged_pages() {
+    let root = memory();
+    let grow = "INSERT INTO t SELECT generate_series(1, 5000)";
+    // The scan evicts the index's first page.
+    let evict = "SELECT count(pg_get_viewdef(oid)) FROM pg_class; SELECT count(pg_get_functiondef(oid)) FROM pg_proc WHERE prokind = 'f'";
+    let (a, b) = diverged(root.path(), &[grow, evict]).await;
+    a.transfers.patch(&b.options.run_dir, drop).await.unwrap();
+    a.win_again(4).await;
+    a.sql(grow).await;
 }
 
 #[tokio::test]

@@ -125,8 +125,11 @@ impl Disk {
 
     /// Discards all that is not flushed. Each access fails from now on.
     pub(super) fn cut_power(&self) {
-        Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.0).output().unwrap();
-        assert!(std::fs::File::create(self.0.join("alive")).is_err());
+        // The patch's thread has given up its effective ID, but its real one is still root.
+        let mut command = Command::new("setpriv");
+        run(command.args(["--euid=0", "xfs_io", "-x", "-c", "shutdown"]).arg(&self.0));
+        let error = std::fs::File::create(self.0.join("data/alive")).unwrap_err();
+        assert_eq!(error.raw_os_error(), Some(rustix::io::Errno::IO.raw_os_error()));
     }
 
     pub(super) fn restore_power(&self) {

@@ -30,7 +30,7 @@ async fn seeded_rounds() {
     let seeds = std::env::var("QUORATE_PATCH_SEEDS").unwrap_or("0..24".to_owned());
     let (first, end) = seeds.split_once("..").unwrap();
     for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
-        Round { loses_power: seed % 7 < 2 && host::can_lose_power(), ..Round::of(seed) }
+        Round { loses_power: seed % 7 < 3 && host::can_lose_power(), ..Round::of(seed) }
             .run()
             .await;
     }
@@ -51,7 +51,7 @@ async fn needed(rule: &'static str, loses_power: bool) {
         if let Err(error) = tokio::task::LocalSet::new().run_until(broken).await {
             let why: String = error.to_string().chars().take(200).collect();
             println!("without `{rule}`, seed {seed} fails: {why}");
-            assert!(!why.contains("Doubt"), "the patch was only refused");
+            assert!(!why.contains("no patch"), "the patch was only refused");
             round.run().await;
             return;
         }

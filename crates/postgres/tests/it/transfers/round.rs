@@ -164,7 +164,7 @@ impl Round {
                 moved = transfers.patch(socket, drop).await;
             }
         }
-        moved.unwrap();
+        moved.expect("no patch");
         if let Some(disk) = disk {
             disk.cut_power();
             disk.restore_power();

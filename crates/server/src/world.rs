@@ -32,7 +32,7 @@ use quorate_gateway::{
     Bound, BoxStream, Budget, Crash, Distance, Fate, Found, Local, Made, Role, Token, Transaction,
     View, Writer,
 };
-use quorate_link::{Kind, clock};
+use quorate_link::clock;
 use quorate_replication::Level;
 use sha2::Digest;
 use tokio::sync::{Semaphore, watch};
@@ -396,13 +396,7 @@ impl quorate_gateway::World for Cluster {
     }
 
     fn dial(&self, node: NodeId) -> BoxFuture<'_, Result<BoxStream, String>> {
-        Box::pin(async move {
-            let stream = self.node.parts.links.dial(node, Kind::Sql).await;
-            if stream.is_err() {
-                self.reach.dial_failed(node, &self.runtime);
-            }
-            stream.map(|s| Box::new(s) as BoxStream).map_err(|e| e.to_string())
-        })
+        Box::pin(self.reach.dial(node, &self.runtime))
     }
 
     fn suspect_way_to(&self, node: NodeId) {

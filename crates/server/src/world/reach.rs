@@ -8,7 +8,7 @@ use quorate_agent::features::symptoms::Reported;
 use quorate_core::gateway::{CutOffWatch, Obstacle, OwnFacts};
 use quorate_core::limits::{CUT_OFF_AFTER, WORD_FRESH};
 use quorate_core::{Moment, NodeId};
-use quorate_gateway::View;
+use quorate_gateway::{BoxStream, View};
 use quorate_link::{Kind, clock};
 
 /// Pause before a failed connection to the writer is tried again.
@@ -90,6 +90,19 @@ impl Reach {
     pub(super) fn holds_in_vain(&self, view: &View) -> bool {
         let hold = Duration::from_millis(view.wanted.hold_ms).max(CUT_OFF_AFTER);
         clock::now().since(self.known().served) >= hold
+    }
+
+    /// Opens a stream to another node's gateway.
+    pub(super) async fn dial(
+        self: &Arc<Self>,
+        to: NodeId,
+        runtime: &tokio::runtime::Handle,
+    ) -> Result<BoxStream, String> {
+        let stream = self.node.parts.links.dial(to, Kind::Sql).await;
+        if stream.is_err() {
+            self.dial_failed(to, runtime);
+        }
+        stream.map(|it| Box::new(it) as BoxStream).map_err(|error| error.to_string())
     }
 
     /// After a failed connection to the writer, keeps trying in the background until one opens.

@@ -123,14 +123,14 @@ async fn a_peer_that_hangs_delays_nobody() {
     let leader = cluster.leader().await;
     let hung = cluster.follower(leader);
     cluster.hang(hung);
-    // A peer would be in the way of each; a busy machine is now and then.
+    // Waiting for the peer would cost each a request's deadline, which is at least a second.
     let mut slow = 0;
     for number in 0..20 {
         let start = Instant::now();
         cluster.nodes[&leader].propose(put(number)).await.unwrap();
-        slow += usize::from(start.elapsed() > Duration::from_millis(150));
+        slow += usize::from(start.elapsed() > Duration::from_millis(800));
     }
-    assert!(slow < 10, "{slow} of 20 proposals took more than 150 ms");
+    assert!(slow < 10, "{slow} of 20 proposals took more than 800 ms");
     cluster.heal();
     cluster.agree(0..20).await;
 }

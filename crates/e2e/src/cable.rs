@@ -19,13 +19,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use rustix::net::sockopt;
 use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::limits::CABLE_CHUNK;
+use crate::limits::{CABLE_CHUNK, CABLE_KEEPALIVE};
 use crate::runtime::runtime;
 
 mod in_flight;
@@ -223,6 +224,7 @@ async fn carry(mut client: TcpStream, shared: &Shared) {
     // A relay must not add delays of its own.
     let _ = client.set_nodelay(true);
     let _ = server.set_nodelay(true);
+    let _ = keep_alive(&client);
     let ended = {
         let (from_client, to_client) = client.split();
         let (from_server, to_server) = server.split();
@@ -270,6 +272,13 @@ async fn gave_up(client: &TcpStream) -> bool {
         Ok(ready) => ready.is_read_closed(),
         Err(_) => true,
     }
+}
+
+/// A node learns of a lost RST by its keepalive. But the relay would answer that, so it must ask too.
+fn keep_alive(stream: &TcpStream) -> rustix::io::Result<()> {
+    sockopt::set_tcp_keepidle(stream, CABLE_KEEPALIVE)?;
+    sockopt::set_tcp_keepintvl(stream, CABLE_KEEPALIVE)?;
+    sockopt::set_socket_keepalive(stream, true)
 }
 
 /// Makes the coming close a reset.

@@ -76,3 +76,6 @@ pub const RESUMES: usize = 20;
 pub const FILLERS: usize = 12;
 /// Attempts to write one batch of items.
 pub const BATCH_TRIES: usize = 5;
+
+/// Idle time after which a cable asks whether the dialling side lives: as long as a node waits.
+pub const CABLE_KEEPALIVE: Duration = Duration::from_secs(5);

@@ -132,7 +132,7 @@ impl Attack {
             let kinds: Vec<_> = plan.kinds.iter().map(Kind::to_string).collect();
             eprintln!("--- round {number}, seed {}: {}", plan.seed, kinds.join(" "));
             let mut outcome = round::run(cluster, plan, clock, stop)
-                .with_context(|| format!("round {number}"))
+                .with_context(|| format!("round {number}\n{}", clients(cluster)))
                 .or_else(|e| cluster.explain(e))?;
             if let Some(features) = features.as_mut().filter(|_| !stop.load(Ordering::Relaxed)) {
                 outcome.trouble.extend(features.check(cluster));
@@ -219,6 +219,12 @@ fn keep(dir: &Path, cluster: &Cluster, outcome: &Outcome) -> Result<()> {
     std::fs::write(dir.join("cluster.txt"), cluster.portrait())?;
     eprintln!("kept {}", dir.display());
     Ok(())
+}
+
+/// Who blocks whom, for a round that cannot go on.
+fn clients(cluster: &Cluster) -> String {
+    let list = |name| cluster.output(name, &["clients", "--statements"]).ok();
+    cluster.nodes_up().find_map(|node| list(node.name())).map(|(_, said)| said).unwrap_or_default()
 }
 
 /// Sets `stop` when the user presses Ctrl-C.

@@ -43,3 +43,31 @@ pub(super) fn nft(commands: &str) -> Result<()> {
     ensure!(sandbox::is_entered(), "this needs root and nftables, for a network namespace");
     run(Command::new("nft").arg(commands))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::{ErrorKind, Read};
+    use std::net::{TcpListener, TcpStream};
+    use std::time::Duration;
+
+    use super::*;
+    use crate::cable::Cable;
+
+    #[test]
+    #[ignore = "long, namespaces"]
+    fn a_cable_passes_on_a_reset_that_was_lost() -> Result<()> {
+        sandbox::test("cluster::packets::tests::a_cable_passes_on_a_reset_that_was_lost", || {
+            let listener = TcpListener::bind("127.0.0.1:0")?;
+            let cable = Cable::new(listener.local_addr()?)?;
+            let client = TcpStream::connect(cable.addr())?;
+            let (mut server, _) = listener.accept()?;
+            nft("add table t; add chain t c { type filter hook input priority 0; policy drop; }")?;
+            rustix::net::sockopt::set_socket_linger(&client, Some(Duration::ZERO))?;
+            drop(client);
+            nft("delete table t")?;
+            server.set_read_timeout(Some(crate::limits::RECOVER))?;
+            assert_eq!(server.read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset);
+            Ok(())
+        })
+    }
+}

@@ -30,7 +30,7 @@ pub(crate) fn remove_later(options: &ServerOptions, more_wal: &[&Path]) -> Resul
     if names.is_empty() || options.install.major() < FIRST_AFFECTED {
         return Ok(());
     }
-    let Some(next_xid) = next_xid(&options.data_dir, more_wal)? else { return Ok(()) };
+    let next_xid = next_xid(&options.data_dir, more_wal)?;
     names.retain(|name| is_prepared_after(name, next_xid));
     let dir = Opened::new(&path).map_err(Error::io("open", &path))?;
     for name in &names {
@@ -40,17 +40,18 @@ pub(crate) fn remove_later(options: &ServerOptions, more_wal: &[&Path]) -> Resul
     sync_dir(&dir.join(""))
 }
 
-/// That of the checkpoint from which replay begins. `None`: the control file has an unknown layout.
-fn next_xid(data: &Path, more_wal: &[&Path]) -> Result<Option<u64>, Error> {
+/// That of the checkpoint from which replay begins.
+fn next_xid(data: &Path, more_wal: &[&Path]) -> Result<u64, Error> {
     let path = data.join(ControlFile::PATH);
     let bytes = read(&path).map_err(Error::io("read", &path))?;
-    let Some(control) = ControlFile::parse(&bytes) else {
-        tracing::warn!("cannot read pg_control, so PostgreSQL may lose a prepared transaction");
-        return Ok(None);
+    let Some(control) = ControlFile::with_any_page_size(&bytes) else {
+        let reason =
+            "is damaged or of a 32-bit build, so a start could lose a prepared transaction";
+        return Err(Error::Directory { path, reason: reason.to_owned() });
     };
     match redo::label(data).map(|(_, at)| at).filter(|at| *at != control.checkpoint()) {
-        None => Ok(Some(control.next_xid())),
-        Some(at) => in_wal(data, more_wal, at, &control).map(Some),
+        None => Ok(control.next_xid()),
+        Some(at) => in_wal(data, more_wal, at, &control),
     }
 }
 

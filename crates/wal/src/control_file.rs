@@ -44,11 +44,17 @@ impl ControlFile {
 
     /// `None` for another layout or page size, and for a file that was read while it changed.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
+        Self::with_any_page_size(bytes).filter(|this| {
+            u64::from(this.u32(PAGE_SIZE)) == PAGE_BYTES
+                && u64::from(this.u32(WAL_PAGE_SIZE)) == WAL_PAGE_BYTES
+        })
+    }
+
+    /// The same for a reader of its checkpoint alone.
+    pub fn with_any_page_size(bytes: &[u8]) -> Option<Self> {
         let this = Self(field(bytes, 0)?);
         let place = this.checksum_place()?;
         let is_known = crc32c::crc32c(&bytes[..place]) == this.u32(place)
-            && u64::from(this.u32(PAGE_SIZE)) == PAGE_BYTES
-            && u64::from(this.u32(WAL_PAGE_SIZE)) == WAL_PAGE_BYTES
             && this.segment_bytes().is_power_of_two()
             && this.file_pages() > 0;
         is_known.then_some(this)
@@ -164,5 +170,18 @@ impl ControlFile {
 
     fn u64(&self, at: usize) -> u64 {
         field(&self.0, at).map_or(0, u64::from_ne_bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_page_size_allows_no_patch_but_has_a_checkpoint() {
+        let mut file = ControlFile::sample(Lsn(7));
+        file.put(PAGE_SIZE, &32_768_u32.to_ne_bytes());
+        assert_eq!(ControlFile::parse(file.bytes()), None);
+        assert_eq!(ControlFile::with_any_page_size(file.bytes()).unwrap().checkpoint(), Lsn(7));
     }
 }

@@ -221,3 +221,37 @@ fn groups_learn_each_others_new_ca() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "long, pg18"]
+fn a_workers_prepared_transaction_survives_its_writers_return() -> Result<()> {
+    let bin = needs::pg18()?;
+    let _scenario =
+        Scenario::new("a worker's writer diverges, is patched, writes again, and commits");
+    let (coordinator, worker) = (with_stand_in(&bin, 1)?, with_stand_in(&bin, 3)?);
+    create(&coordinator)?;
+    join(&coordinator, &worker, "w1")?;
+    sql(&coordinator, ASK)?;
+    let through = |it: &str| {
+        local::one(&coordinator.node("n1")?.socket_dir(), &format!("SELECT public.ask($${it}$$)"))
+    };
+    reaches(&coordinator, "n1")?;
+    through("BEGIN; CREATE TABLE public.kept AS SELECT 7; PREPARE TRANSACTION 'citus'")?;
+    worker.wait_healthy()?;
+    let first = worker.wait_writer()?;
+    worker.cut_off(&first);
+    local::query(&worker.node(&first)?.socket_dir(), "CHECKPOINT")?;
+    worker.wait_other_writer(&first)?;
+    worker.heal();
+    worker.wait_healthy_within(limits::REJOIN)?;
+    ensure!(
+        worker.node(&first)?.log().contains("patched the data directory"),
+        "{}",
+        worker.portrait()
+    );
+    worker.command_until_done(&first, &["switchover", "--to", &first])?;
+    reaches(&coordinator, "n1")?;
+    through("COMMIT PREPARED 'citus'")?;
+    ensure!(through("TABLE public.kept")? == "7");
+    Ok(())
+}

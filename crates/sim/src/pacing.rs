@@ -136,6 +136,7 @@ fn per_tick(megabytes_a_second: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::limits::COHORT_ENTRY_LAG;
     use quorate_core::replay::{BUDGET_MS, BUDGETS_MS, Exemption};
 
     use super::*;
@@ -190,6 +191,23 @@ mod tests {
         assert_eq!(exemption(&after[20]), Some(Exemption::CatchingUp));
         assert!(rate(&after[..100]) >= 75, "{}", rate(&after[..100]));
         assert!(after[199].backlogs[1] < 3.0 && exemption(&after[199]).is_none());
+    }
+
+    #[test]
+    fn a_standby_outside_the_cohort_soon_gets_close_enough_to_enter() {
+        let entry = |is_outside_cohort| {
+            let mut cluster = Cluster::new(4, 200, [100, 0], BUDGET);
+            cluster.run(30);
+            cluster.rates[1] = 100;
+            cluster.standbys[1].is_outside_cohort = is_outside_cohort;
+            let all = cluster.run(300);
+            let is_close =
+                |it: &Second| it.report.backlogs.values().last().unwrap().bytes <= COHORT_ENTRY_LAG;
+            all.iter().position(is_close).map(|at| (at, rate(&all[..at])))
+        };
+        let (seconds, rate) = entry(true).unwrap();
+        assert!(seconds < 60 && rate >= 20, "{seconds} s at {rate} MB/s");
+        assert_eq!(entry(false), None, "the budget alone would keep it out");
     }
 
     #[test]

@@ -107,7 +107,8 @@ impl Pacing {
 
 /// The standbys that stream, and may become the writer.
 fn samples(node: &Node, lags: &Lags, term: Term) -> BTreeMap<NodeId, Sample> {
-    let (document, lags) = (node.parts.consensus.state().document(), lags.now(term));
+    let state = node.parts.consensus.state();
+    let (document, cohort, lags) = (state.document(), state.authority.cohort(), lags.now(term));
     let links = node.parts.aggregator.snapshot().links.into_iter();
     let links = links.filter(|(name, _)| document.node(*name).counts(document.timing));
     let samples = links.filter_map(|(name, heard)| {
@@ -119,6 +120,7 @@ fn samples(node: &Node, lags: &Lags, term: Term) -> BTreeMap<NodeId, Sample> {
             is_working: !replay.is_idle(),
             is_in_conflict: replay.is_in_conflict(),
             is_paused: replay.is_paused(),
+            is_outside_cohort: !cohort.contains(&name) && !state.leaving.contains(&name),
         };
         Some((name, sample))
     });

@@ -3,7 +3,8 @@
 //! Each standby has an *allowance*: bytes of its backlog that do not count. A standby that arrives
 //! with a backlog gets all of it allowed, and loses a part of the allowance with each byte that it
 //! replays. Clients thus keep most of their rate while it catches up. A switchover uses the same
-//! means, but goes on below zero, until the backlog is gone.
+//! means, but goes on below zero, until the backlog is gone. So does a standby outside the cohort,
+//! because even a backlog within the budget can keep it out.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,6 +18,9 @@ use crate::NodeId;
 pub const SWITCHOVER_BACKLOG: Duration = Duration::from_millis(300);
 /// The part of a standby's replay that reduces its allowance. Clients get the rest.
 const CATCH_UP_SHARE: f64 = 0.2;
+/// The same for a standby outside the cohort, as far as large transactions write the WAL. They give up
+/// the same bytes either way, and meanwhile one more fault could stop the cluster.
+const RETURN_SHARE: f64 = 0.75;
 /// The same before a switchover.
 const SWITCHOVER_SHARE: f64 = 0.5;
 /// The lowest allowance, in budgets. It gives the longest delays without any backlog.
@@ -77,7 +81,7 @@ impl Controller {
             }
             standby.judge_speed(best_rate, goal);
             standby.is_slow &= goal.target != Some(*node);
-            budgets = budgets.max(standby.counted(replayed, goal));
+            budgets = budgets.max(standby.counted(replayed, goal, self.origins));
             report.backlogs.insert(*node, standby.backlog(goal));
             report.lasting_rate = report.lasting_rate.max(standby.meter.lasting_rate());
         }
@@ -107,7 +111,7 @@ impl Standby {
     }
 
     /// Updates the allowance. Returns the backlog beyond it, in budgets.
-    fn counted(&mut self, replayed: f64, goal: Goal) -> f64 {
+    fn counted(&mut self, replayed: f64, goal: Goal, origins: WalOrigins) -> f64 {
         let (backlog, budget) = (self.meter.backlog() as f64, self.budget_bytes(goal));
         let at_onset = backlog - ONSET * budget;
         let is_ready = backlog < self.meter.rate() * SWITCHOVER_BACKLOG.as_secs_f64() / 2.0;
@@ -119,6 +123,12 @@ impl Standby {
                 left.min(at_onset).max(ALLOWANCE_MIN * budget)
             }
             Goal { budget: None, .. } => backlog,
+            Goal { budget: Some(_), .. } if self.meter.is_returning() => {
+                let share =
+                    RETURN_SHARE - (RETURN_SHARE - CATCH_UP_SHARE) * origins.blame(origins.small);
+                // No more than one budget counts, because beyond it all commits would wait.
+                (self.allowance - share * replayed).clamp(backlog - budget, at_onset)
+            }
             Goal { budget: Some(_), .. } => {
                 (self.allowance - CATCH_UP_SHARE * replayed).clamp(0.0, backlog)
             }

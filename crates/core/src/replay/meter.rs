@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::Lsn;
-use crate::limits::REPLAY_SOON;
+use crate::limits::{COHORT_ENTRY_LAG, REPLAY_SOON};
 
 /// Bytes a second that are assumed at first, and the seconds of work for which that guess counts.
 const GUESS: (f64, f64) = (REPLAY_SOON as f64, 0.25);
@@ -37,6 +37,8 @@ pub struct Sample {
     pub is_in_conflict: bool,
     /// Whether somebody has paused its replay.
     pub is_paused: bool,
+    /// Whether commits do not count on it yet.
+    pub is_outside_cohort: bool,
 }
 
 /// Bytes for each second of work, of which older ones count less.
@@ -104,6 +106,11 @@ impl Meter {
 
     pub(super) fn backlog(&self) -> u64 {
         self.last.backlog
+    }
+
+    /// Whether its backlog may keep it out of the cohort (R15), with a margin for the coordinator's look.
+    pub(super) fn is_returning(&self) -> bool {
+        self.last.is_outside_cohort && self.last.backlog > COHORT_ENTRY_LAG / 2
     }
 
     /// Bytes a second.

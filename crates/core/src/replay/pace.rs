@@ -69,7 +69,7 @@ impl WalOrigins {
     }
 
     /// How far the writers of these bytes are slowed, from 0 to 1.
-    fn blame(self, bytes: u64) -> f64 {
+    pub(super) fn blame(self, bytes: u64) -> f64 {
         let (spared, full) = BLAMED_SHARES;
         ((bytes as f64 / self.all.max(1) as f64 - spared) / (full - spared)).clamp(0.0, 1.0)
     }

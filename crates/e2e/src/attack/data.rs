@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
+use quorate_core::replay::BUDGET_MS;
 use quorate_history::Outcome;
 
 use super::client::{Client, Scene, number};
@@ -40,6 +41,9 @@ pub(super) fn configure(cluster: &Cluster) -> Result<()> {
         "n1",
         &["config", "set", "postgresql.max_prepared_transactions", PLACES],
     )?;
+    // As in a new cluster that is not `--small`. Without it, the job can outrun a returning node.
+    cluster
+        .command_until_done("n1", &["config", "set", "replay_budget_ms", &BUDGET_MS.to_string()])?;
     cluster.command_until_done("n1", &["restart", "--rolling"])?;
     cluster.wait_healthy().map(drop)
 }

@@ -21,6 +21,8 @@ HARMLESS = {
         "/api/metrics", "/api/pools", "/api/alerts", "/api/alerts/rules", "/api/slots",
         "/api/slots/lag", "/api/drills", "/api/drill/plan", "/api/drill/progress",
         "/api/combinations", "/api/ca/trust", "/api/names",
+        "/api/queries", "/api/queries/statements", "/api/queries/local",
+        "/api/database", "/api/database/local",
         "/api/upgrade", "/api/copies", "/api/unlogged",
         "/api/clients", "/api/clients/statements", "/api/clients/local",
     ],

@@ -4,6 +4,7 @@ import { Browser, BEHIND_MS_MAX, judge, last, must, option, sleep } from "./brow
 import { Cluster, serving } from "./cluster.mjs";
 import { Behind } from "./behind.mjs";
 import { clients } from "./clients.mjs";
+import { database } from "./database.mjs";
 
 // Timeouts for changes of the cluster and of the page, on a busy machine.
 const TURN_MS_MAX = 180000, PAGE_MS_MAX = 30000;
@@ -342,6 +343,8 @@ try {
   watching.clean("watching");
   await lost(cluster, acting);
   acting.clean("acting");
+  await cluster.settled(HERE);
+  await database(browser, cluster);
 } catch (error) {
   must(false, error.stack);
 } finally {

@@ -28,18 +28,19 @@ const IMPURE: [&str; 9] = [
 /// Most lines of a source file, without its unit tests and comments.
 const LINES_MAX: usize = 520;
 /// Libraries and crates that only certain crates may use. Features stand above the agent, side by side.
-const OWNERS: [(&str, &[&str]); 11] = [
+const OWNERS: [(&str, &[&str]); 12] = [
     ("fjall", &["tables"]),
     ("openraft", &["consensus"]),
     ("redb", &["consensus"]),
     ("rcgen", &["link"]),
-    ("quorate-agent", &["copy", "quorate", "server", "shards", "streams", "upgrade"]),
+    ("quorate-agent", &["copy", "quorate", "server", "shards", "streams", "upgrade", "watch"]),
     ("quorate-copy", &["server"]),
     ("quorate-server", &["quorate"]),
     ("quorate-shards", &["server"]),
     ("quorate-streams", &["server", "upgrade"]),
     ("quorate-subscription", &["copy", "upgrade"]),
     ("quorate-upgrade", &["server"]),
+    ("quorate-watch", &["server"]),
 ];
 
 /// Linters that take too long to compile: each with its version in conda-forge, and its arguments.

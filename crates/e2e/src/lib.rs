@@ -29,6 +29,7 @@ pub mod local;
 pub mod logs;
 pub mod name_server;
 pub mod needs;
+pub mod onlookers;
 pub mod plain_server;
 pub mod play;
 pub mod postgres;

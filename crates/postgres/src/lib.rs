@@ -134,7 +134,7 @@ pub use skipped_timelines::archive_skipped;
 pub use sql::{
     Admin, Analyzed, Backend, Cancelled, DRILL, Dump, Ended as SlotEnded, HostCheck, HostSoftware,
     KeptLog, Login, Marker, Probe, Promoted, Setting, Slot, Slots, StandbyPosition, Subscription,
-    UnloggedSearch, WalReceiver,
+    UnloggedSearch, WalReceiver, from_hex, statement_as_hex,
 };
 pub use staged_wal::StagedWal;
 pub use tablespaces::{base as tablespace_location, has_tablespaces};

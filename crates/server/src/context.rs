@@ -1,5 +1,6 @@
 //! What request handlers share: the node, and ways to reach the cluster and other nodes.
 
+mod nodes;
 mod routes;
 mod subsystem;
 mod writer;
@@ -8,6 +9,7 @@ use std::any::{Any, type_name};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+pub(crate) use nodes::Nodes;
 use quorate_agent::node::wall_millis;
 use quorate_agent::{Agent, Node};
 use quorate_api::Endpoint;

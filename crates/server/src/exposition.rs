@@ -22,6 +22,12 @@ pub(crate) const fn counter(name: &'static str, help: &'static str) -> Metric {
     Metric { name, help, kind: MetricType::Counter }
 }
 
+/// A counter whose whole name is given. OpenMetrics has none that does not end in `_total`.
+pub(crate) fn named_counter(name: &'static str, help: &'static str) -> Metric {
+    let untyped = Metric { name, help, kind: MetricType::Unknown };
+    name.strip_suffix("_total").map_or(untyped, |stem| counter(stem, help))
+}
+
 /// Writes metrics, each with all of its series.
 pub(crate) struct Out<'a>(pub DescriptorEncoder<'a>);
 

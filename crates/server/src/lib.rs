@@ -9,6 +9,8 @@
 //!
 //! - `quorate clients`: `routes/clients.rs` → `gateway/src/worker/clients.rs`,
 //!   `api/src/clients/merge.rs`; after a new password, `gateway/src/worker/former_passwords.rs`
+//! - PostgreSQL's metrics and `quorate queries`: `subsystems/database.rs` → `watch/src/lib.rs`;
+//!   `page/database.rs`
 //! - Hidden values on the web port: `page/redaction.rs` → `hidden_values.rs`
 //! - A start from a list of peers: `peers.rs` → `peers/wait.rs`, `peers/admit.rs` →
 //!   `peers/decide.rs`; `quorate/src/cli/start/origin.rs`

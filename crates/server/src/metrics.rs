@@ -1,7 +1,7 @@
 //! Metrics for Prometheus (`/metrics`), with alerting rules and a dashboard for Grafana.
 //!
 //! Every node reports the whole cluster as it sees it, because Prometheus may not reach all nodes.
-//! Each node adds its own gateway, slots and process.
+//! Each node adds its own gateway, slots, process and PostgreSQL.
 
 mod dashboard;
 mod replay;

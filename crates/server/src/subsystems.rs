@@ -3,6 +3,7 @@
 pub(crate) mod backups;
 mod ca;
 mod copies;
+pub(crate) mod database;
 pub(crate) mod follow;
 mod former_service;
 pub(crate) mod host_names;
@@ -37,6 +38,7 @@ const REPORT_WAIT: Duration = Duration::from_millis(150);
 /// The only list of subsystems, in the order of the web page.
 fn all() -> Vec<Entry> {
     vec![
+        entry(|agent, _, _| database::Watching::new(&agent.node)),
         entry(|agent, _, _| backups::Backups(Arc::clone(&agent.backups))),
         entry(|agent, config, _| follow::Follow::new(agent, config)),
         entry(|agent, _, _| slots::Slots::new(agent)),

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 use crate::binary::Binary;
+use crate::onlookers::Onlooker;
 use crate::random::Random;
 use crate::{Cluster, logs};
 
@@ -36,6 +37,9 @@ use writers::Writers;
 
 /// The least length of a round, which keeps the load light.
 const ROUND: Duration = Duration::from_secs(20);
+
+/// More often than people scrape, so that watching meets each chore.
+const SCRAPE_EVERY: Duration = Duration::from_secs(3);
 
 /// The options of a day.
 #[derive(Debug, Clone)]
@@ -92,6 +96,9 @@ impl CalmDay {
     }
 
     fn live(&self, cluster: &mut Cluster, rig: &Rig, stop: &AtomicBool) -> Result<Verdict> {
+        let scrapers = cluster.nodes().iter().map(|it| Onlooker::scraper(it.web(), SCRAPE_EVERY));
+        let onlookers =
+            Vec::from_iter(scrapers.chain([Onlooker::browser(cluster.node("n2")?.web())]));
         let mut writers = Writers::watch(cluster, &rig.cluster)?;
         let now = std::time::UNIX_EPOCH.elapsed()?.as_secs();
         let (hour, rest) = (now / 3600 % 24, verdict::clock(Duration::from_secs(now % 3600)));
@@ -107,6 +114,12 @@ impl CalmDay {
             let ended = self.play_rounds(rig, &mut writers, stop);
             over.store(true, Ordering::Relaxed);
             ended
+        });
+        let seen = Vec::from_iter(onlookers.iter().map(Onlooker::seen));
+        eprintln!("the scrapers and the page saw tables {seen:?} times");
+        let ended = ended.and_then(|()| {
+            ensure!(!seen.contains(&0), "a scraper or the page saw no tables");
+            Ok(())
         });
         let mut day = writers.day;
         day.breakdown = ended.err().map(|it| (rig.cluster.began.elapsed(), format!("{it:#}")));

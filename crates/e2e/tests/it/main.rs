@@ -103,5 +103,6 @@ mod users_objects;
 mod validation;
 mod wal_scanner;
 mod warm_successor;
+mod watching;
 mod web;
 mod wraparound;

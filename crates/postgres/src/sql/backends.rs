@@ -42,15 +42,15 @@ impl Admin {
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`], [`Error::Unreadable`].
     pub async fn backends(&self) -> Result<Vec<Backend>, Error> {
-        // Each statement has its own database's encoding, so it travels as bytes. Only waiting
-        // processes are asked for blockers, because that briefly locks the lock manager.
+        // Only waiting processes are asked for blockers, because that briefly locks the lock manager.
+        let statement = statement_as_hex();
         let sql = format!(
-            r"SELECT pid, backend_type, usename, datname, application_name, state,
+            "SELECT pid, backend_type, usename, datname, application_name, state,
                 wait_event_type || ': ' || wait_event,
                 abs(1000 * extract(epoch FROM clock_timestamp() - xact_start))::bigint,
                 CASE WHEN wait_event_type = 'Lock'
                   THEN array_to_string((pg_blocking_pids(pid))[1:{BLOCKERS_MAX}], ',') END,
-                encode(substr(replace(query, '\', '\\')::bytea, 1, {STATEMENT_MAX}), 'hex')
+                {statement}
               FROM pg_stat_activity"
         );
         self.questions.ask("list its processes", &sql).await?.rows.iter().map(backend).collect()
@@ -97,7 +97,14 @@ fn backend(row: &SimpleQueryRow) -> Result<Backend, Error> {
     })
 }
 
-fn from_hex(hex: &str) -> String {
+/// An expression for the beginning of the column `query`. Each statement has its own database's
+/// encoding, so it travels as bytes.
+pub fn statement_as_hex() -> String {
+    format!(r"encode(substr(replace(query, '\', '\\')::bytea, 1, {STATEMENT_MAX}), 'hex')")
+}
+
+/// Reads the result of [`statement_as_hex`].
+pub fn from_hex(hex: &str) -> String {
     let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
     let bytes: Vec<u8> = (0..hex.len()).step_by(2).filter_map(byte).collect();
     String::from_utf8_lossy(&bytes).into_owned()

@@ -19,6 +19,7 @@ FROM pg_stat_activity WHERE (backend_type = 'client backend'
       'autovacuum %', 'autoprewarm %', 'logical replication %', 'parallel worker', 'slotsync worker',
       'walsender', 'pglogical %', 'Citus Maintenance Daemon%', '%launcher', '%scheduler']))
   AND usename IS DISTINCT FROM 'quorate' AND state IS DISTINCT FROM 'idle'
+  AND application_name IS DISTINCT FROM 'quorate watch'
   AND (application_name, state, backend_xid IS NULL)
     IS DISTINCT FROM ('quorate agent', 'idle in transaction', true)";
 

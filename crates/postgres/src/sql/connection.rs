@@ -482,7 +482,7 @@ impl Connection {
 }
 
 /// Later switches override earlier ones.
-fn add_options(config: &mut Config, switches: &str) {
+pub(super) fn add_options(config: &mut Config, switches: &str) {
     let all = format!("{} {switches}", config.get_options().unwrap_or_default());
     config.options(all);
 }

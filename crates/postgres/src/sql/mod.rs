@@ -40,9 +40,9 @@ use std::time::{Duration, Instant};
 
 pub(crate) use access::has_rights;
 pub use analyze::Analyzed;
-pub use backends::Backend;
+pub use backends::{Backend, from_hex, statement_as_hex};
 pub(crate) use connection::Remote;
-use connection::{Pool, Superuser};
+use connection::{Pool, Superuser, add_options};
 pub use consumers::{Ended, Slots};
 pub(crate) use delayed_replay::PastSpan;
 pub use drill::{DRILL, KeptLog};
@@ -170,6 +170,22 @@ impl Admin {
     /// The same, for work that must run no event trigger.
     pub(crate) fn upkeep_login(&self, database: &str) -> tokio_postgres::Config {
         self.slow.without_event_triggers(self.superuser_login(database))
+    }
+
+    /// A login for statistics: of role `quorate`, or to any database with the rights of `pg_monitor`.
+    /// Planned work does not wait for such a session, and an election may end it.
+    pub fn watch_login(&self, database: Option<&str>) -> tokio_postgres::Config {
+        let mut login = database.map_or_else(
+            || self.own_login(),
+            |name| {
+                let pool = Pool::of_database(&self.options, &self.superuser, name).unlogged();
+                let mut login = pool.without_event_triggers(pool.login());
+                add_options(&mut login, "-c pg_stat_statements.track=none -c role=pg_monitor");
+                login
+            },
+        );
+        login.application_name("quorate watch");
+        login
     }
 
     /// Waits until the server accepts connections, and no lock on a catalog blocks the probe.

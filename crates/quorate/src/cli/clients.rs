@@ -6,13 +6,13 @@ use quorate_api::clients::{
     COLUMNS, ClientStatements, Clients, ClientsQuery, ClientsReport, Row, TerminateClients,
     TerminateRequest,
 };
-use quorate_core::human_readable::table;
 use quorate_core::visible;
 use quorate_server::web::client::read;
 
 use super::Global;
 use super::api_client::{self, Failure};
 use super::operate::{confirm, print_result};
+use super::statement_table::statement_table;
 
 /// `quorate clients`.
 #[derive(Debug, Clone, Args)]
@@ -83,22 +83,12 @@ fn text(report: &ClientsReport) -> String {
     if rows.is_empty() {
         return report.summary();
     }
-    let headings = COLUMNS.into_iter().chain(["Locks"]).map(str::to_uppercase).collect();
-    let all: Vec<Vec<String>> = [headings].into_iter().chain(rows.iter().map(cells)).collect();
-    let statements = [None].into_iter().chain(rows.iter().map(|row| row.statement));
-    let mut lines = Vec::new();
-    for (line, statement) in table(&all).lines().zip(statements) {
-        lines.push(line.to_owned());
-        if let Some(statement) = statement {
-            let words: Vec<&str> = statement.split_ascii_whitespace().collect();
-            lines.push(format!("    {}", visible::line(&words.join(" "))));
-        }
-    }
-    format!("{}\n\n{}", lines.join("\n"), report.summary())
+    let columns = [&COLUMNS[..], &["Locks"]].concat();
+    let table = statement_table(&columns, rows.iter().map(|row| (cells(row), row.statement)));
+    format!("{table}\n\n{}", report.summary())
 }
 
 fn cells(row: &Row<'_>) -> Vec<String> {
-    let or_dash = |cell: &String| if cell.is_empty() { "-".to_owned() } else { cell.clone() };
     let locks: Vec<&str> = row.waits_for.iter().chain(&row.blocks).map(String::as_str).collect();
-    row.cells.iter().map(or_dash).chain([locks.join("; ")]).collect()
+    row.cells.iter().cloned().chain([locks.join("; ")]).collect()
 }

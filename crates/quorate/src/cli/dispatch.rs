@@ -4,8 +4,9 @@ use quorate_api::cluster::{FailoverRequest, SwitchoverRequest};
 
 use super::{
     Cli, Command, DdlCommand, address, alerts, backfill, backup, ca, clients, cluster, config,
-    copy, ddl, delayed, demo, drain, drill, generated, lead, operate, plan, recover, region,
-    restore, review, shards, show, slots, start, stream, tables, top, upgrade, validate, waiting,
+    copy, ddl, delayed, demo, drain, drill, generated, lead, operate, plan, queries, recover,
+    region, restore, review, shards, show, slots, start, stream, tables, top, upgrade, validate,
+    waiting,
 };
 
 /// Runs a command.
@@ -20,6 +21,7 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Status { watch } => show::status(global, watch).await,
         Command::Top { once } => top::top(global, once).await,
         Command::Clients(args) => clients::clients(global, args).await,
+        Command::Queries(args) => queries::queries(global, args).await,
         Command::Explain { long } => show::explain(global, long).await,
         Command::Alerts { command } => alerts::alerts(global, command).await,
         Command::Events { last, follow } => show::events(global, last, follow).await,

@@ -28,6 +28,7 @@ mod moment;
 mod new_node;
 pub mod operate;
 pub mod plan;
+mod queries;
 pub mod recover;
 #[cfg(test)]
 mod reference;
@@ -39,6 +40,7 @@ mod shards;
 pub mod show;
 pub mod slots;
 pub mod start;
+mod statement_table;
 mod stream;
 pub mod tables;
 mod take_over;
@@ -70,7 +72,7 @@ const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUOR
 const GROUPS: &[(&str, &[&str])] = &[
     ("Try", &["demo", "plan"]),
     ("Set up", &["init", "token", "join", "run", "start", "config", "ca", "completions"]),
-    ("Look", &["status", "top", "clients", "explain", "events", "alerts", "metrics"]),
+    ("Look", &["status", "top", "clients", "queries", "explain", "events", "alerts", "metrics"]),
     (
         "Operate",
         &[
@@ -179,6 +181,10 @@ pub enum Command {
     ///
     /// The exit code is 4 if a node does not answer.
     Clients(clients::ClientsArgs),
+    /// Show the costly statements of all nodes, and the oldest open transactions.
+    ///
+    /// The exit code is 3 if a node lacks `pg_stat_statements`, and 4 if one does not answer.
+    Queries(queries::QueriesArgs),
     /// Explain the cluster in plain language. The output covers the path of writes, timing,
     /// the consistency level of reads, and the effect of a writer failure.
     Explain {

@@ -136,6 +136,85 @@ const PANELS: &[Panel] = &[
         "s",
         &[("min by (node) (quorate_node_heard_seconds)", "{{node}}")],
     ),
+    lines(
+        "Size of databases",
+        "bytes",
+        &[("topk(10, max by (datname) (pg_database_size_bytes))", "{{datname}}")],
+    ),
+    lines(
+        "PostgreSQL's transactions",
+        "ops",
+        &[
+            ("sum by (instance) (rate(pg_stat_database_xact_commit[5m]))", "{{instance}} commits"),
+            (
+                "sum by (instance) (rate(pg_stat_database_xact_rollback[5m]))",
+                "{{instance}} rollbacks",
+            ),
+        ],
+    ),
+    lines(
+        "Cache hits",
+        "percentunit",
+        &[(
+            "sum by (instance) (rate(pg_stat_database_blks_hit[5m])) / sum by (instance) \
+             (rate(pg_stat_database_blks_hit[5m]) + rate(pg_stat_database_blks_read[5m]))",
+            "{{instance}}",
+        )],
+    ),
+    lines(
+        "PostgreSQL's connections",
+        "none",
+        &[
+            ("sum by (instance, state) (pg_stat_activity_count)", "{{instance}} {{state}}"),
+            ("pg_settings_max_connections", "{{instance}} limit"),
+        ],
+    ),
+    lines(
+        "Active sessions by wait",
+        "none",
+        &[(
+            "sum by (instance, wait_event_type) (pg_stat_activity_count{state=\"active\"})",
+            "{{instance}} {{wait_event_type}}",
+        )],
+    ),
+    lines(
+        "Oldest transaction",
+        "s",
+        &[
+            ("pg_long_running_transactions_oldest_timestamp_seconds", "{{instance}}"),
+            ("max(quorate_postgres_oldest_prepared_seconds)", "prepared"),
+        ],
+    ),
+    lines(
+        "Deadlocks in five minutes",
+        "none",
+        &[("sum by (instance) (increase(pg_stat_database_deadlocks[5m]))", "{{instance}}")],
+    ),
+    lines(
+        "Temporary files and new WAL",
+        "Bps",
+        &[
+            ("sum by (instance) (rate(pg_stat_database_temp_bytes[5m]))", "{{instance}} temporary"),
+            ("rate(quorate_postgres_wal_bytes_total[5m])", "{{instance}} WAL"),
+        ],
+    ),
+    lines(
+        "Checkpoints in an hour",
+        "none",
+        &[
+            ("increase(pg_stat_bgwriter_checkpoints_timed_total[1h])", "{{instance}} scheduled"),
+            ("increase(pg_stat_bgwriter_checkpoints_req_total[1h])", "{{instance}} requested"),
+        ],
+    ),
+    lines(
+        "Dead rows",
+        "none",
+        &[(
+            "topk(10, max by (datname, relname) (pg_stat_user_tables_n_dead_tup \
+             and on (instance) pg_replication_is_replica == 0))",
+            "{{relname}} in {{datname}}",
+        )],
+    ),
     lines("CPU time", "percentunit", &[("rate(process_cpu_seconds_total[1m])", "{{instance}}")]),
     lines("Memory", "bytes", &[("process_resident_memory_bytes", "{{instance}}")]),
 ];

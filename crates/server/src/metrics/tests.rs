@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::*;
 use crate::subsystems::slots::metrics::SLOTS_MAX;
-use crate::subsystems::{backups, regions, slots, tables};
+use crate::subsystems::{backups, database, regions, slots, tables};
 
 fn snapshot() -> Snapshot {
     let mut status = good();
@@ -48,9 +48,19 @@ fn snapshot() -> Snapshot {
     }
 }
 
+/// One series of each of PostgreSQL's metrics.
+fn postgres() -> Vec<quorate_watch::Family> {
+    let mut all = quorate_watch::described();
+    for family in &mut all {
+        family.series.push((family.labels.iter().map(|_| "a\"\\\n".to_owned()).collect(), 1.0));
+    }
+    all
+}
+
 fn text_with(report: quorate_api::slots::SlotsReport) -> String {
     let subsystems = move |status: &ClusterStatus, out: &mut Out<'_>| {
         backups::metrics::encode(status, out)?;
+        database::encode(&postgres(), out)?;
         slots::metrics::encode(&report, out)?;
         regions::metrics::encode(status, out)?;
         tables::metrics::encode(&quorate_fixture::tables(), out)
@@ -81,6 +91,9 @@ fn metrics_have_the_expected_lines() {
         "quorate_gateway_connections{database=\"shop \
          \\\"eu\\\"\",user=\"app\",server=\"n1\",state=\"busy\"} 3.0",
         "# TYPE quorate_gateway_transaction_seconds histogram",
+        "pg_stat_bgwriter_checkpoints_req_total 1.0",
+        "# TYPE pg_stat_database_deadlocks unknown",
+        r#"pg_stat_database_deadlocks{datid="a\"\\\n",datname="a\"\\\n"} 1.0"#,
         "# EOF",
     ] {
         assert!(text.lines().any(|l| l == line), "{line}\n{text}");
@@ -102,7 +115,7 @@ fn the_number_of_slots_with_metrics_is_limited() {
 /// Names of metrics in an expression.
 fn names(expr: &str) -> impl Iterator<Item = &str> {
     expr.split(|c: char| !(c.is_ascii_alphanumeric() || c == '_'))
-        .filter(|word| word.starts_with("quorate_") || word.starts_with("process_"))
+        .filter(|word| ["quorate_", "process_", "pg_"].iter().any(|it| word.starts_with(it)))
 }
 
 #[test]

@@ -25,6 +25,7 @@ pub(crate) fn picture() -> Picture {
         events: events(3),
         switchover_notes: Vec::new(),
         clients: None,
+        database: None,
         running: None,
         drills: vec![drill(2, Drill::Switchover, 130), drill(1, Drill::WriterCrash, 94)],
         review: review(),

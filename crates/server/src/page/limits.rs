@@ -38,6 +38,10 @@ pub(crate) const CLIENTS_SHOWN_MAX: usize = 60;
 pub(crate) const CLIENTS_EVERY: Duration = Duration::from_secs(2);
 /// How long such a list may take: longer than the wait for a silent node.
 pub(crate) const CLIENTS_WAIT: Duration = Duration::from_secs(10);
+/// Pause between two reports for the view "Database". Each reads all servers' statements.
+pub(crate) const DATABASE_EVERY: Duration = Duration::from_secs(10);
+/// How long such a report may take: longer than the wait for a silent node.
+pub(crate) const DATABASE_WAIT: Duration = Duration::from_secs(15);
 /// Drills on the page.
 pub(crate) const DRILLS_SHOWN_MAX: usize = 20;
 /// In clusters with more nodes than this, healthy nodes take less room.

@@ -16,7 +16,6 @@ use quorate_api::clients::ClientsReport;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
-use super::clients;
 use super::guard::LoginCheck;
 use super::limits::{
     ALIVE_EVERY, CHART_EVERY, CLIENTS_EVERY, LOOK_EVERY, LOOK_PAUSE, SECTIONS_WAITING_MAX,
@@ -25,7 +24,8 @@ use super::limits::{
 use super::picture::{Period, Source};
 use super::trend::Trend;
 use super::unlogged::LastUnlogged;
-use super::view::{Section, Viewer, client_list, lag, personal, sections};
+use super::view::{Section, Viewer, client_list, lag, load, personal, sections};
+use super::{clients, database};
 use crate::memo::Memo;
 
 /// All sections as they were at one moment, in each variant that a browser can ask for.
@@ -73,6 +73,8 @@ pub(crate) struct Live {
     pub unlogged: LastUnlogged,
     /// The last list of clients.
     pub clients: Memo<Arc<ClientsReport>>,
+    /// The last reports of the servers' load.
+    pub database: Memo<Arc<database::Reports>>,
 }
 
 impl Default for Live {
@@ -85,6 +87,7 @@ impl Default for Live {
             review: Memo::default(),
             unlogged: LastUnlogged::default(),
             clients: Memo::default(),
+            database: Memo::default(),
         }
     }
 }
@@ -115,9 +118,9 @@ impl Live {
         let (to, events) = mpsc::channel(SECTIONS_WAITING_MAX);
         let rendered = self.rendered.subscribe();
         self.start(source);
-        if marks.contains_key(clients::NAME) {
+        if marks.contains_key(clients::NAME) || marks.contains_key(database::SECTIONS[0].0) {
             let viewer = move || login.as_ref().map_or(watcher.viewer, LoginCheck::viewer);
-            tokio::spawn(send_clients(source.clone(), to.clone(), viewer));
+            tokio::spawn(send_reports(source.clone(), to.clone(), marks.clone(), viewer));
         }
         tokio::spawn(send_changes(rendered, to, watcher, marks));
         Some(Body::new(Stream { events, _permit: permit }))
@@ -202,15 +205,24 @@ async fn send_changes(
     }
 }
 
-/// Sends one browser the list of clients, until it leaves. The list is not rendered with the other
-/// sections, because it queries all nodes, and a silent one would delay the whole page.
-async fn send_clients(source: impl Source, to: mpsc::Sender<Bytes>, viewer: impl Fn() -> Viewer) {
-    let mut mark = None;
+/// Sends one browser the clients or the servers' load, until it leaves. These are not rendered with the
+/// other sections, because they query all nodes, and a silent one would delay the whole page.
+async fn send_reports(
+    source: impl Source,
+    to: mpsc::Sender<Bytes>,
+    mut marks: Marks,
+    viewer: impl Fn() -> Viewer,
+) {
     while !to.is_closed() {
-        let report = source.clients().await;
-        let section = client_list(report.as_deref(), viewer());
-        if mark.replace(section.mark) != Some(section.mark) {
-            let _ = to.send(event(&section)).await;
+        let sections = if marks.contains_key(clients::NAME) {
+            vec![client_list(source.clients().await.as_deref(), viewer())]
+        } else {
+            load(source.database().await.as_deref(), viewer())
+        };
+        for section in sections {
+            if marks.insert(section.id.to_owned(), section.mark) != Some(section.mark) {
+                let _ = to.send(event(&section)).await;
+            }
         }
         sleep(CLIENTS_EVERY).await;
     }

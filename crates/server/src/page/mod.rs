@@ -16,6 +16,7 @@ mod checks;
 mod clients;
 mod cluster;
 mod commits;
+mod database;
 #[cfg(test)]
 pub(crate) mod fixture;
 pub(crate) mod guard;
@@ -137,6 +138,9 @@ async fn full_page(
     let name = name.map(|Path(name)| name).unwrap_or_default();
     if name == clients::NAME {
         picture.clients = source.clients().await;
+    }
+    if name == database::NAME {
+        picture.database = source.database().await;
     }
     if let Some(page) = view::page(&picture, &name, (&lags, period), viewer, notice) {
         return answer(StatusCode::OK, page);

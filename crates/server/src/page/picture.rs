@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_advisor::review::Item;
 use quorate_agent::node::wall_millis;
 use quorate_api::clients::{ClientsQuery, ClientsReport};
+use quorate_api::queries::{MINUTES_MAX, Window};
 use quorate_api::status::ClusterStatus;
 use quorate_api::traffic::Traffic;
 use quorate_core::NodeId;
@@ -17,14 +18,16 @@ use quorate_core::lag::Point;
 use quorate_core::state::{Event, State};
 use tokio::sync::watch;
 
+use super::database::Reports;
 use super::limits::{
-    CHART_POINTS_MAX, CLIENTS_EVERY, CLIENTS_WAIT, DRILLS_SHOWN_MAX, EVENTS_SHOWN_MAX, METER_WAIT,
-    REVIEW_EVERY, REVIEW_WAIT,
+    CHART_POINTS_MAX, CLIENTS_EVERY, CLIENTS_WAIT, DATABASE_EVERY, DATABASE_WAIT, DRILLS_SHOWN_MAX,
+    EVENTS_SHOWN_MAX, METER_WAIT, REVIEW_EVERY, REVIEW_WAIT,
 };
 use super::live::Live;
 use crate::context::{Api, Panel};
 use crate::routes::clients;
 use crate::routes::cluster::checklist;
+use crate::subsystems::database;
 use crate::traffic::traffic;
 
 /// Everything that the page shows, except the charts of replication lag.
@@ -50,6 +53,8 @@ pub(crate) struct Picture {
     pub panels: Vec<Panel>,
     /// The clients of all gateways, only for their own view.
     pub clients: Option<Arc<ClientsReport>>,
+    /// The same for the load of all servers.
+    pub database: Option<Arc<Reports>>,
 }
 
 /// The period that the charts of replication lag cover.
@@ -94,11 +99,16 @@ impl Period {
 
 /// Where the page gets its facts: from a running node, or from a simulated cluster in tests.
 pub(crate) trait Source: Clone + Send + Sync + 'static {
-    /// Gathers everything except the lag history and the clients.
+    /// Gathers everything except the lag history, the clients and the servers' load.
     fn picture(&self) -> impl Future<Output = Picture> + Send;
 
     /// The clients of all gateways, with their statements.
     fn clients(&self) -> impl Future<Output = Option<Arc<ClientsReport>>> + Send {
+        std::future::ready(Some(Arc::default()))
+    }
+
+    /// The load of all servers, with their statements.
+    fn database(&self) -> impl Future<Output = Option<Arc<Reports>>> + Send {
         std::future::ready(Some(Arc::default()))
     }
 
@@ -146,6 +156,7 @@ impl Source for Local {
             review: review.unwrap_or_default(),
             panels,
             clients: None,
+            database: None,
             document,
             events: state.events.iter().rev().take(EVENTS_SHOWN_MAX).cloned().collect(),
             switchover_notes: api.node.check_operation(Operation::Switchover, None).notes,
@@ -158,6 +169,16 @@ impl Source for Local {
         let query = ClientsQuery::default();
         let report = Box::pin(async { Some(Arc::new(clients::report(&self.api, &query).await)) });
         self.live.clients.get(CLIENTS_EVERY, CLIENTS_WAIT, report).await
+    }
+
+    async fn database(&self) -> Option<Arc<Reports>> {
+        let reports = Box::pin(async {
+            let window = Window { minutes: MINUTES_MAX, has_texts: true };
+            let (load, queries) =
+                tokio::join!(database::load(&self.api), database::queries(&self.api, window, None));
+            Some(Arc::new(Reports { load, queries }))
+        });
+        self.live.database.get(DATABASE_EVERY, DATABASE_WAIT, reports).await
     }
 
     fn lags(&self, period: Period) -> LagHistory {

@@ -9,8 +9,8 @@ use tokio::sync::watch;
 use crate::context::Api;
 use crate::routes::unlogged;
 
-/// Interval between two searches while somebody watches. Each logs in to all databases.
-const SEARCH_EVERY: Duration = Duration::from_secs(120);
+/// Interval between two searches while somebody watches. Each logs in to all databases, for up to 3 s.
+const SEARCH_EVERY: Duration = Duration::from_secs(1200);
 
 /// The last search.
 #[derive(Debug, Default)]

@@ -14,7 +14,7 @@ use super::picture::{LagHistory, Period, Picture};
 use super::summary::summary;
 use super::verdict::{Trouble, Verdict, verdict};
 use super::views::{address, views};
-use super::{actions, assets, charts, checks, clients, cluster, commits, history};
+use super::{actions, assets, charts, checks, clients, cluster, commits, database, history};
 use crate::markup::{Level, prose};
 
 /// A part of the page. When it changes, browsers get all of it again.
@@ -53,7 +53,7 @@ impl Viewer {
     pub(crate) const ALL: [Self; 2] = [Self::Reader, Self::Operator];
 }
 
-/// All sections but the charts, the clients, the actions and the login. [`views`] gives each its
+/// All sections but the charts, the clients, the load, the actions and the login. [`views`] gives each its
 /// address.
 pub(super) fn sections(picture: &Picture) -> Vec<Section> {
     let Picture { status, document, events, running, drills, review, traffic, panels, .. } =
@@ -92,6 +92,13 @@ pub(super) fn lag(
 /// The clients of all gateways. Only operators see their statements.
 pub(super) fn client_list(report: Option<&ClientsReport>, viewer: Viewer) -> Section {
     Section::new(clients::NAME, "Clients", clients::clients(report, viewer == Viewer::Operator))
+}
+
+/// The load of all servers. Only operators see their statements.
+pub(super) fn load(reports: Option<&database::Reports>, viewer: Viewer) -> Vec<Section> {
+    let contents = database::contents(reports, viewer == Viewer::Operator);
+    let section = |((id, title), content)| Section::new(id, title, content);
+    database::SECTIONS.into_iter().zip(contents).map(section).collect()
 }
 
 /// The sections that depend on the viewer: the actions, and the link to log in or out.
@@ -187,6 +194,7 @@ pub(super) fn page(
     let mut all = sections(picture);
     all.push(lag(picture, lags, period, status.at));
     all.push(client_list(picture.clients.as_deref(), viewer));
+    all.extend(load(picture.database.as_deref(), viewer));
     all.extend(personal(viewer, picture));
     let shown = ["now"].iter().chain(&view.sections);
     let level = verdict(picture).level;

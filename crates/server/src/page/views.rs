@@ -1,7 +1,7 @@
 //! The addresses of the page, and the sections that each one shows. Pure.
 
-use super::clients;
 use super::picture::Picture;
+use super::{clients, database};
 
 /// One address of the page.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,6 +21,7 @@ pub(super) fn views(picture: &Picture) -> Vec<View> {
     let mut all = vec![
         view("", "Overview", &["cluster", "summary", "recent"]),
         view("nodes", "Nodes", &["nodes", "next", "commits", "words"]),
+        view(database::NAME, "Database", &database::SECTIONS.map(|(id, _)| id)),
         view("lag", "Replication lag", &["lag", "contracts"]),
         view("gateway", "Gateway", &["gateway"]),
         view(clients::NAME, "Clients", &[clients::NAME]),

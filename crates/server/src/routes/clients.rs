@@ -6,20 +6,17 @@ mod local;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use axum::http::StatusCode;
-use futures_util::future::join_all;
 use quorate_api::Endpoint;
 use quorate_api::clients::{
     ClientStatements, Clients, ClientsQuery, ClientsReport, ClientsTerminated, LocalClients,
     NodeClients, NodeTerminated, TerminateClients, TerminateLocalClients, TerminateRequest,
 };
-use quorate_core::human_readable::seconds;
 use quorate_core::state::Change;
 use quorate_core::{Because, NodeId};
 use tokio::time::timeout;
 
-use crate::context::{Api, Reply, Routes, propose, send};
-use crate::web::problem::{Problem, refused, unavailable};
+use crate::context::{Api, Nodes, Reply, Routes, propose};
+use crate::web::problem::{refused, unavailable};
 
 /// How long a node may take to list its clients: longer than it waits for its PostgreSQL.
 const LIST_WAIT: Duration = Duration::from_secs(5);
@@ -95,20 +92,9 @@ async fn ask_all<E: Endpoint>(
     wait: Duration,
     failed: fn(String) -> E::Response,
 ) -> BTreeMap<NodeId, E::Response> {
-    let me = api.node.parts.me;
-    let mut others: Vec<NodeId> = api.node.parts.consensus.state().nodes.keys().copied().collect();
-    others.retain(|node| *node != me);
-    let ask = |node| async move { (node, timeout(wait, send::<E>(api, node, request)).await) };
-    let (own, mut replies) = tokio::join!(here, join_all(others.into_iter().map(ask)));
-    replies.push((me, Ok(own)));
-    let answer = |reply| match reply {
-        Ok(Ok(answer)) => answer,
-        Ok(Err(Problem(StatusCode::NOT_FOUND, _))) => failed(
-            "it runs Quorate 0.4.0 or older: use SHOW CLIENTS and KILL_CLIENT in its console"
-                .to_owned(),
-        ),
-        Ok(Err(Problem(_, problem))) => failed(problem),
-        Err(_) => failed(format!("it did not answer within {}", seconds(wait))),
-    };
-    replies.into_iter().map(|(node, reply)| (node, answer(reply))).collect()
+    let names =
+        api.node.parts.consensus.state().nodes.keys().copied().chain([api.node.parts.me]).collect();
+    let too_old = "it runs Quorate 0.4.0 or older: use SHOW CLIENTS and KILL_CLIENT in its console";
+    let replies = Nodes { names, wait, too_old }.ask::<E>(api, request, here).await;
+    replies.into_iter().map(|(node, reply)| (node, reply.unwrap_or_else(failed))).collect()
 }

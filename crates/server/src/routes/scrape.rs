@@ -6,6 +6,7 @@ use quorate_api::traffic::{Metrics, MetricsJson, Pools};
 
 use crate::context::{Api, Reply, Routes};
 use crate::metrics;
+use crate::subsystems::database;
 use crate::traffic::traffic;
 use crate::web::problem::{Problem, unavailable};
 
@@ -23,6 +24,7 @@ async fn counters(api: &Api) -> Result<quorate_gateway::Metrics, Problem> {
 
 /// All metrics as text.
 async fn exposition(api: &Api) -> Result<String, Problem> {
+    let postgres = Box::pin(database::families(api)).await;
     let snapshot = metrics::Snapshot {
         raft_timeouts: api.node.parts.consensus.timeouts(),
         status: api.agent.status(),
@@ -32,7 +34,8 @@ async fn exposition(api: &Api) -> Result<String, Problem> {
     };
     let subsystems = Arc::clone(&api.subsystems);
     metrics::exposition(snapshot, move |status, out| {
-        subsystems.iter().try_for_each(|s| s.metrics(status, out))
+        subsystems.iter().try_for_each(|s| s.metrics(status, out))?;
+        database::encode(&postgres, out)
     })
     .map_err(|e| unavailable(format!("metrics: {e}")))
 }

@@ -16,9 +16,9 @@ use crate::table::markdown;
 const SETTLE: Duration = Duration::from_secs(10);
 
 /// What a node has used so far.
-struct Used {
-    quorate: Duration,
-    postgres: Duration,
+pub(crate) struct Used {
+    pub quorate: Duration,
+    pub postgres: Duration,
     resident: u64,
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn run(
     Ok(())
 }
 
-fn used_by(cluster: &Cluster) -> Result<Vec<Used>> {
+pub(crate) fn used_by(cluster: &Cluster) -> Result<Vec<Used>> {
     let of_node = |node: &Node| {
         let own = usage(node.pid().context("the node does not run")?)?;
         // The postmaster inherits the time of each process that ends.

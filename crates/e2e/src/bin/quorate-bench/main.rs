@@ -25,6 +25,7 @@ mod suspicion;
 mod table;
 mod tables;
 mod under_load;
+mod watch;
 
 /// Measures Quorate against real processes on this machine: `cargo xtask bench …`.
 #[derive(Debug, Parser)]
@@ -88,6 +89,8 @@ pub(crate) enum Bench {
         #[arg(long, default_value_t = 40)]
         seconds: u64,
     },
+    /// What a scraper and the page "Database" add to an idle writer with many databases or tables.
+    Watch(watch::Options),
     /// Failovers (there should be none) while all processors are busy.
     CpuLoad {
         #[command(flatten)]
@@ -151,6 +154,7 @@ fn main() -> Result<()> {
             let peer = peer.map(Binary::at).transpose()?;
             idle::run(&build, &build.binary()?, peer.as_ref(), Duration::from_secs(seconds))
         }
+        Bench::Watch(options) => watch::run(&options),
         Bench::CpuLoad { build, minutes } => {
             load::busy(&build, &build.binary()?, Duration::from_secs(60 * minutes))
         }

@@ -1,0 +1,93 @@
+//! The section about the most scanned tables, those in need of vacuum, and the largest.
+
+use maud::{Markup, html};
+use quorate_api::database::{DatabaseReport, Table, TableOrder};
+use quorate_core::human_readable::bytes;
+
+use super::{ROWS_MAX, listing};
+use crate::markup::{Level, count, moment, ms, tag};
+
+pub(super) fn tables(report: &DatabaseReport) -> Markup {
+    let oldest = report.nodes.values().flat_map(|it| &it.tables).map(|it| it.read_at).min();
+    html! {
+        @for (name, node) in report.nodes.iter().filter(|(_, it)| it.unread_databases > 0) {
+            p {
+                (tag(Level::Notice, "incomplete")) " " b { (name) } " has yet to read "
+                (node.unread_databases) " of its databases."
+            }
+        }
+        (scanned(report))
+        (unvacuumed(report))
+        (largest(report))
+        @if let Some(at) = oldest { p.soft {
+            "The oldest of these figures is from " (moment(at)) " UTC. Scans count on all nodes, since each \
+             one's last reset of statistics. Only the writer counts dead rows and vacuums."
+        } }
+    }
+}
+
+fn scanned(report: &DatabaseReport) -> Markup {
+    let columns = ["Scanned rows", "Scans", "Rows per scan", "Index scans", "Table", "Database"];
+    let cells = |it: Table| {
+        let each = count(it.scanned_rows / it.scans.max(1));
+        [
+            count(it.scanned_rows),
+            count(it.scans),
+            each,
+            count(it.index_scans),
+            name(&it),
+            it.database,
+        ]
+    };
+    let heading = "Read in sequence most: frequent scans of many rows may lack an index";
+    part(heading, (columns, 4), report.top(TableOrder::Scans, ROWS_MAX), cells)
+}
+
+fn unvacuumed(report: &DatabaseReport) -> Markup {
+    let columns = ["Dead rows", "Share", "Last vacuum", "Autovacuum", "Table", "Database"];
+    let cells = |it: Table| {
+        let share = 100.0 * it.dead_rows as f64 / (it.dead_rows + rows(&it)) as f64;
+        let age = it.vacuumed_at.max(it.autovacuumed_at).map(|at| report.at.saturating_sub(at));
+        let last = age.map(|age| format!("{} ago", ms(age))).unwrap_or_default();
+        let autovacuum = if it.has_autovacuum { "on" } else { "off" }.to_owned();
+        [count(it.dead_rows), format!("{share:.0} %"), last, autovacuum, name(&it), it.database]
+    };
+    part("Most in need of vacuum", (columns, 3), report.top(TableOrder::DeadRows, ROWS_MAX), cells)
+}
+
+fn largest(report: &DatabaseReport) -> Markup {
+    let columns = ["Size", "Of that, indexes", "Estimated rows", "Table", "Database"];
+    let cells = |it: Table| {
+        [
+            bytes(it.by(TableOrder::Size)),
+            bytes(it.index_bytes),
+            count(rows(&it)),
+            name(&it),
+            it.database,
+        ]
+    };
+    part("Largest", (columns, 3), report.top(TableOrder::Size, ROWS_MAX), cells)
+}
+
+fn part<const N: usize>(
+    heading: &str,
+    columns: ([&'static str; N], usize),
+    tables: Vec<Table>,
+    cells: impl Fn(Table) -> [String; N],
+) -> Markup {
+    html! {
+        h3 { (heading) }
+        @if tables.is_empty() { p { "None is known." } } @else {
+            (listing(heading, columns, tables.into_iter().map(|it| (cells(it), None))))
+        }
+    }
+}
+
+fn name(table: &Table) -> String {
+    format!("{}.{}", table.schema, table.name)
+}
+
+/// A new writer counts live rows from 0, until the table's next analysis.
+fn rows(table: &Table) -> u64 {
+    table.live_rows.max(table.planned_rows.saturating_sub(table.dead_rows))
+}

@@ -1,0 +1,126 @@
+//! The task with the kept connection. It reads what belongs to the whole server.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quorate_agent::node::wall_millis;
+use quorate_api::queries::OpenTransaction;
+use tokio::sync::mpsc;
+
+use crate::limits::{SAMPLE_EVERY, reuse};
+use crate::session::{Answer, Failure, Session};
+use crate::{Family, Shared, databases, metrics, sessions, transactions};
+
+/// Pause after PostgreSQL has rejected a login, because it logs each one.
+const LOGIN_PAUSE: Duration = Duration::from_secs(4);
+
+pub(crate) enum Question {
+    Metrics(Answer<Vec<Family>>),
+    Transactions(Answer<Vec<OpenTransaction>>),
+    /// Renews the list in the memory.
+    Databases(Answer<()>),
+}
+
+pub(crate) async fn run(shared: Arc<Shared>, mut questions: mpsc::Receiver<Question>) {
+    let mut connection = Connection::default();
+    let mut answers = Answers::default();
+    let mut due = Box::pin(quorate_tasks::tick(SAMPLE_EVERY));
+    loop {
+        let question = tokio::select! {
+            biased;
+            () = &mut due => None,
+            Some(question) = questions.recv() => Some(question),
+        };
+        let session = connection.session(&shared).await;
+        if let Some(question) = question {
+            answers.answer(&shared, session, question).await;
+            continue;
+        }
+        let rows = async { session?.rows("EXECUTE sample").await }.await;
+        let active = rows.ok().map(|rows| rows.iter().map(sessions::active).collect());
+        shared.memory().sessions.record(wall_millis(), active);
+        due.set(quorate_tasks::tick(SAMPLE_EVERY));
+    }
+}
+
+#[derive(Default)]
+struct Connection {
+    session: Option<Session>,
+    rejected: Option<(Instant, Failure)>,
+}
+
+impl Connection {
+    async fn session(&mut self, shared: &Shared) -> Result<&Session, Failure> {
+        if let Some(session) = self.session.take().filter(|it| !it.is_closed()) {
+            return Ok(self.session.insert(session));
+        }
+        if let Some((_, failure)) = self.rejected.as_ref().filter(|it| it.0.elapsed() < LOGIN_PAUSE)
+        {
+            return Err(failure.clone());
+        }
+        let opened = open(shared).await;
+        let failure = opened.as_ref().err().filter(|_| shared.is_up());
+        self.rejected = failure.map(|failure| (Instant::now(), failure.clone()));
+        Ok(self.session.insert(opened?))
+    }
+}
+
+async fn open(shared: &Shared) -> Result<Session, Failure> {
+    let session = Session::open(shared, None).await?;
+    let sql = format!("PREPARE sample AS {}; SHOW shared_preload_libraries", sessions::SAMPLE);
+    let rows = session.rows(&sql).await?;
+    shared.memory().libraries = rows.first().map(|row| row.get(0)).unwrap_or_default();
+    Ok(session)
+}
+
+/// An answer, and the end of its reuse.
+type Kept<T> = Option<(Instant, Result<T, Failure>)>;
+
+#[derive(Default)]
+struct Answers {
+    metrics: Kept<Vec<Family>>,
+    transactions: Kept<Vec<OpenTransaction>>,
+    databases: Kept<()>,
+}
+
+impl Answers {
+    async fn answer(&mut self, shared: &Shared, session: Result<&Session, Failure>, to: Question) {
+        match to {
+            Question::Metrics(answer) => {
+                let major = shared.server.options.install.major();
+                send(answer, &mut self.metrics, async { metrics::read(session?, major).await })
+                    .await;
+            }
+            Question::Transactions(answer) => {
+                let read = async { transactions::oldest(session?, shared.me).await };
+                send(answer, &mut self.transactions, read).await;
+            }
+            Question::Databases(answer) => {
+                let read = async {
+                    let all = databases::list(session?).await?;
+                    shared.memory().databases = Arc::new(all);
+                    Ok(())
+                };
+                send(answer, &mut self.databases, read).await;
+            }
+        }
+    }
+}
+
+async fn send<T: Clone>(
+    answer: Answer<T>,
+    kept: &mut Kept<T>,
+    read: impl Future<Output = Result<T, Failure>>,
+) {
+    let began = Instant::now();
+    if !answer.is_closed() && kept.as_ref().is_none_or(|(until, _)| *until <= began) {
+        let result = read.await;
+        if let Err(failure) = &result {
+            tracing::debug!(?failure, "cannot read PostgreSQL's statistics");
+        }
+        *kept = Some((Instant::now() + reuse(began.elapsed()), result));
+    }
+    if let Some((_, result)) = kept {
+        let _ = answer.send(result.clone());
+    }
+}

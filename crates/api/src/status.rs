@@ -10,7 +10,7 @@ use quorate_core::candidates::Candidate;
 use quorate_core::contract::Contract;
 use quorate_core::finding::{Finding, Severity};
 use quorate_core::follow::FollowStatus;
-use quorate_core::human_readable::seconds;
+use quorate_core::human_readable::{self, seconds};
 use quorate_core::invariant::Breach;
 use quorate_core::lag::{Cause, Percentiles};
 use quorate_core::limits::WORD_FRESH;
@@ -27,6 +27,9 @@ use serde::{Deserialize, Serialize};
 pub struct ClusterStatus {
     /// Identity of the cluster.
     pub cluster_id: String,
+    /// Its `name` in the cluster document.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_name: Option<String>,
     /// The node that answers.
     pub me: NodeId,
     /// Wall clock of the node that answers.
@@ -81,6 +84,11 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
+    /// The cluster's name and ID, for people.
+    pub fn cluster(&self) -> String {
+        human_readable::cluster(self.cluster_name.as_deref(), &self.cluster_id)
+    }
+
     /// The same status with these findings, and the warnings that follow from them.
     pub fn with_findings(self, findings: Vec<Finding>) -> Self {
         let problems = findings.iter().filter(|finding| finding.severity >= Severity::Warning);

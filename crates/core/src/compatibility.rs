@@ -30,7 +30,7 @@ use crate::tables::TablesChange;
 use crate::upgrade::Upgrade;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 23;
+pub const FORMAT: u32 = 24;
 
 /// The first format whose pools can close a connection whose work is lost.
 pub const LOST_WORK_FORMAT: u32 = 21;
@@ -411,6 +411,11 @@ pub const FEATURES: &[Feature] = &[
         format: 23,
         name: "`rewind_method` in the cluster document",
         is_used: |change| documents(change).iter().any(|d| d.rewind_method.is_some()),
+    },
+    Feature {
+        format: 24,
+        name: "`name` in the cluster document",
+        is_used: |change| documents(change).iter().any(|d| d.name.is_some()),
     },
 ];
 

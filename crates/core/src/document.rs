@@ -170,6 +170,8 @@ pub const ATTESTABLE: [&str; 8] = [
 /// A replica's weight unless it has its own. At `fresh`, the writer has it, too.
 pub const DEFAULT_WEIGHT: u8 = 10;
 const WEIGHT_MAX: u8 = 100;
+/// Longest name of a cluster, as of PostgreSQL's objects.
+const NAME_BYTES_MAX: usize = 63;
 /// The default delay of a `delayed` copy.
 const DELAY_MS: u64 = 60 * 60 * 1000;
 const DELAY_MS_MAX: u64 = 7 * 24 * 60 * 60 * 1000;
@@ -257,6 +259,9 @@ impl NodeSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Document {
+    /// The cluster's name for people, in `status`, the page and alerts. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     /// A set of defaults for timing, backups, drills and targets. It applies to the settings that a
     /// new document leaves out.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -356,6 +361,7 @@ pub struct Document {
 impl Default for Document {
     fn default() -> Self {
         Self {
+            name: None,
             tier: None,
             timing: Timing::default(),
             level: Level::default(),
@@ -389,6 +395,11 @@ impl Default for Document {
     }
 }
 
+fn is_name(name: &str) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
+
 fn is_one(zones: &u8) -> bool {
     *zones == 1
 }
@@ -413,6 +424,12 @@ impl Document {
     #[must_use]
     pub fn without_secrets(&self) -> Self {
         Self { gateway: self.gateway.without_secrets(), ..self.clone() }
+    }
+
+    /// The document for a follower, which has a name of its own, and may be too old to read one.
+    #[must_use]
+    pub fn without_name(&self) -> Self {
+        Self { name: None, ..self.clone() }
     }
 
     /// Whether a standby sets `hot_standby_feedback`. One that answers fresh reads does by default:
@@ -444,6 +461,9 @@ impl Document {
         let mut bad = |field: &str, problem: String| {
             problems.push(Invalid { field: field.to_owned(), problem });
         };
+        if self.name.as_deref().is_some_and(|name| !is_name(name)) {
+            bad("name", format!("use 1 to {NAME_BYTES_MAX} of a-z, A-Z, 0-9, '-', '_' and '.'"));
+        }
         if !(1..=7).contains(&self.copies) {
             bad("copies", format!("{} is not between 1 and 7", self.copies));
         }

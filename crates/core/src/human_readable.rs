@@ -6,6 +6,11 @@ use std::time::Duration;
 use crate::node::Job;
 use crate::{calendar, visible};
 
+/// A cluster by its name and ID, or only by its ID.
+pub fn cluster(name: Option<&str>, id: &str) -> String {
+    name.map_or_else(|| id.to_owned(), |name| format!("{name} ({id})"))
+}
+
 /// A duration for people: `250 ms`, `1.2 s`, `15 min`, `6 h`.
 pub fn seconds(time: Duration) -> String {
     let ms = time.as_millis();

@@ -177,6 +177,8 @@ pub struct Message {
     pub alert: Alert,
     /// ID of the cluster.
     pub cluster: String,
+    /// Its name. That can change while an alert fires, so it identifies nothing.
+    pub cluster_name: Option<String>,
     /// The node that sends the message.
     pub by: NodeId,
     /// Time of the message.
@@ -187,6 +189,7 @@ pub struct Message {
 #[derive(Debug)]
 struct Origin<'a> {
     cluster: &'a str,
+    cluster_name: Option<String>,
     me: NodeId,
     /// The wall clock, only for the text of messages: it may be wrong, and may jump.
     at: WallMillis,
@@ -212,7 +215,8 @@ pub(crate) async fn run(node: Arc<Node>, local: Arc<alerts::Alerts>, receivers: 
     loop {
         let state = node.parts.consensus.state();
         let (me, at, now) = (node.parts.me, wall_millis(), clock::now());
-        let from = Origin { cluster: &state.cluster_id, me, at, now };
+        let cluster_name = state.document().name.clone();
+        let from = Origin { cluster: &state.cluster_id, cluster_name, me, at, now };
         let own = Alerts {
             firing: local.no_majority.get().into_iter().collect(),
             silences: state.alerts.silences.clone(),

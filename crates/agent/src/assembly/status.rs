@@ -66,6 +66,7 @@ impl Agent {
             findings(Knowledge { view, at, leader, because: &because, breaches: &breaches });
         let status = ClusterStatus {
             cluster_id: state.cluster_id.clone(),
+            cluster_name: state.document().name.clone(),
             me: parts.me,
             at,
             term: authority.term,

@@ -10,7 +10,7 @@ use crate::document::Document;
 
 /// What describes a cluster's own nodes, its commit rule and its archive's place. `State::apply` uses
 /// this list, so a change for a setting that exists needs a storage format.
-const OWN: [&str; 24] = [
+const OWN: [&str; 25] = [
     "archive.to",
     "attested",
     "backup.from",
@@ -22,6 +22,7 @@ const OWN: [&str; 24] = [
     "max_lag_on_failover",
     "min_copies",
     "min_copy_zones",
+    "name",
     "nodes",
     "overlap_flush",
     "postgresql.archive_command",
@@ -127,6 +128,7 @@ mod tests {
             "slots": {"cdc": {"owner": "a team"}},
         }));
         let own = document(json!({
+            "name": "west",
             "copies": 3, "postgresql": {"work_mem": "8MB", "jit": "off"}, "archive": {"to": "/west"},
         }));
         let paths: Vec<_> = differing(&own, &leaders).into_iter().collect();
@@ -137,7 +139,7 @@ mod tests {
         );
         let overrides = ["postgresql.work_mem".to_owned()].into();
         let wanted = document(json!({
-            "copies": 3, "strict_reads": true,
+            "name": "west", "copies": 3, "strict_reads": true,
             "postgresql": {"work_mem": "8MB", "auto_explain.log_analyze": "on"},
             "gateway": {"hold_ms": 1234}, "archive": {"to": "/west", "every_ms": 2000},
             "slots": {"cdc": {"owner": "a team"}},

@@ -71,6 +71,7 @@ const NEWER: &[(&str, &str)] = &[
     ("document::Document", "clone_max_rate_mb"),
     ("document::Document", "defaults"),
     ("document::Document", "failback_after_ms"),
+    ("document::Document", "name"),
     ("document::Document", "overlap_flush"),
     ("document::Document", "regions"),
     ("document::Document", "replay_budget_ms"),

@@ -91,8 +91,7 @@ pub fn picture(status: &ClusterStatus) -> String {
     if !status.findings.is_empty() || status.warnings.is_empty() {
         let _ = write!(out, "{} · ", quorate_server::headline(status).trim_end_matches('.'));
     }
-    let _ =
-        writeln!(out, "cluster {} · term {} · {writer}{paused}", status.cluster_id, status.term);
+    let _ = writeln!(out, "cluster {} · term {} · {writer}{paused}", status.cluster(), status.term);
     if status.led_by_other().is_none() {
         let _ = writeln!(out, "{}", rule_words(status));
         if let Some(follow) = &status.follow {

@@ -85,6 +85,7 @@ impl Dispatcher {
             again,
             alert: alert.clone(),
             cluster: from.cluster.to_owned(),
+            cluster_name: from.cluster_name.clone(),
             by: from.me,
             at: from.at,
         };
@@ -177,7 +178,7 @@ mod tests {
         fn look(&mut self, alerts: &Alerts, receivers: &[Receiver], at: WallMillis) -> Vec<String> {
             let now = Moment(at * 1_000_000);
             let me = NodeId::new("n2").unwrap();
-            let from = Origin { cluster: "c", me, at: at + self.ahead, now };
+            let from = Origin { cluster: "c", cluster_name: None, me, at: at + self.ahead, now };
             self.seen.look(alerts.firing.iter(), &from);
             let told = self.teller.look(&from, alerts, receivers, &self.seen);
             let word = |m: &Message| if m.resolved { "over" } else { "fires" };

@@ -26,9 +26,10 @@ fn status(message: &Message) -> &'static str {
 
 /// The alert's subject and cluster, for people.
 fn about(message: &Message) -> String {
+    let cluster = message.cluster_name.as_ref().unwrap_or(&message.cluster);
     match message.alert.key.subject.as_str() {
-        "" => format!("cluster {}", message.cluster),
-        subject => format!("{subject} of cluster {}", message.cluster),
+        "" => format!("cluster {cluster}"),
+        subject => format!("{subject} of cluster {cluster}"),
     }
 }
 
@@ -79,6 +80,9 @@ fn quorate(message: &Message, url: Option<String>) -> Value {
     if let Some(url) = url {
         told["runbook_url"] = json!(url);
     }
+    if let Some(name) = &message.cluster_name {
+        told["cluster_name"] = json!(name);
+    }
     told
 }
 
@@ -102,6 +106,9 @@ fn alertmanager(message: &Message, url: Option<String>) -> Value {
     });
     if let Some(url) = url {
         entry["annotations"]["runbook_url"] = json!(url);
+    }
+    if let Some(name) = &message.cluster_name {
+        entry["annotations"]["cluster_name"] = json!(name);
     }
     if message.resolved {
         // In whole seconds, because it is compared with the `Date` header, which has no fractions.
@@ -158,6 +165,7 @@ mod tests {
             again: false,
             alert,
             cluster: "abc".to_owned(),
+            cluster_name: None,
             by,
             at: 1_795_226_100_000,
         }
@@ -222,5 +230,18 @@ mod tests {
         );
         assert_eq!(page["dedup_key"], end["dedup_key"]);
         assert_eq!(page["routing_key"], "k");
+    }
+
+    #[test]
+    fn each_format_has_the_clusters_name_and_a_new_name_makes_no_new_alert() {
+        let named = Message { cluster_name: Some("shop".to_owned()), ..message(false) };
+        for format in ["quorate", "slack", "alertmanager", "pagerduty"] {
+            let receiver = toml::from_str(&format!("name = 'a'\nformat = '{format}'")).unwrap();
+            let (before, after) = (told(format, false), payload(&receiver, &named));
+            assert!(after.to_string().contains("shop"), "{after}");
+            for identity in ["/cluster", "/0/labels", "/dedup_key"] {
+                assert_eq!(before.pointer(identity), after.pointer(identity));
+            }
+        }
     }
 }

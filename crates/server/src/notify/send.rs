@@ -191,7 +191,8 @@ mod tests {
             let alert =
                 Alert { key, severity: Severity::Warning, since, sentence: "gone".to_owned() };
             let (cluster, by) = ("c".to_owned(), NodeId::new("n1").unwrap());
-            let message = Message { resolved, again: false, alert, cluster, by, at };
+            let message =
+                Message { resolved, again: false, alert, cluster, cluster_name: None, by, at };
             let (sent, fires) =
                 tokio::join!(send(&receiver, &message), alertmanager(listener, expected.len()));
             sent.unwrap();

@@ -146,7 +146,7 @@ async fn full_page(
         p { "There is no such page, or the cluster does not use this part of Quorate." }
         p { a.button href="/" { "Overview" } }
     } };
-    let (me, cluster) = (picture.status.me, picture.status.cluster_id.as_str());
+    let (me, cluster) = (picture.status.me, &picture.status.cluster());
     let frame = Frame { title: "Not found · Quorate", me, cluster, viewer };
     answer(StatusCode::NOT_FOUND, frame.around(&html! {}, &content, None))
 }
@@ -185,7 +185,7 @@ fn changes(
 
 /// A page without sections, such as a question or a runbook.
 fn framed(api: &Api, viewer: Viewer, title: &str, content: &Markup) -> Markup {
-    let cluster = &api.node.parts.consensus.state().cluster_id;
+    let cluster = &api.agent.status().cluster();
     let frame = Frame { title, me: api.node.parts.me, cluster, viewer };
     frame.around(&html! {}, content, None)
 }

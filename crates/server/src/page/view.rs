@@ -204,8 +204,9 @@ pub(super) fn page(
         Level::Warning | Level::Critical => format!("{} ", level.sign()),
     };
     let part = if name.is_empty() { String::new() } else { format!("{} · ", view.title) };
-    let title = format!("{sign}{part}{} · Quorate", status.me);
-    let frame = Frame { title: &title, me: status.me, cluster: &status.cluster_id, viewer };
+    let cluster = status.cluster_name.as_ref().map(|it| format!("{it} · ")).unwrap_or_default();
+    let title = format!("{sign}{cluster}{part}{} · Quorate", status.me);
+    let frame = Frame { title: &title, me: status.me, cluster: &status.cluster(), viewer };
     Some(frame.around(&nav, &content, Some(period)))
 }
 
@@ -228,7 +229,7 @@ pub(super) struct Frame<'a> {
     pub title: &'a str,
     /// The node that serves the page.
     pub me: NodeId,
-    /// The cluster's id, or empty.
+    /// The cluster's name and ID, or empty.
     pub cluster: &'a str,
     /// The user's permission.
     pub viewer: Viewer,

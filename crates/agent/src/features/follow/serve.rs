@@ -143,7 +143,7 @@ async fn offer(
         places: state.places(),
         system_id,
         version: server.version,
-        document: state.document_copy(),
+        document: state.document().without_name(),
     })))
 }
 

@@ -72,6 +72,10 @@ pub(in crate::cli) async fn restore(
 /// Removes what only the former cluster's nodes and peers can satisfy.
 pub(in crate::cli) fn adapt(document: &mut Document, me: NodeId) -> Vec<String> {
     let mut notes = Vec::new();
+    // A copy for a test must not appear in alerts as the cluster that it came from.
+    if let Some(name) = document.name.take() {
+        notes.push(format!("the name {name} is gone: choose one with `quorate config set name`"));
+    }
     if document.nodes.get(&me).is_some_and(|spec| !spec.counts(document.timing)) {
         document.nodes.remove(&me);
         notes.push(format!("[nodes.{me}] is gone, because the first node must be the writer"));
@@ -120,6 +124,7 @@ mod tests {
     #[test]
     fn the_first_node_can_write_and_reaches_nothing_of_the_former_cluster() {
         let former = r#"
+            name = "shop"
             timing = "sync"
             sync_nodes = ["n2"]
             postgresql = { work_mem = "17MB", archive_mode = "on", archive_command = "push %p" }
@@ -135,7 +140,7 @@ mod tests {
             backup = { keep_days = 3 }
         "#;
         let mut document: Document = toml::from_str(former).unwrap();
-        assert_eq!(adapt(&mut document, node("n3")).len(), 5);
+        assert_eq!(adapt(&mut document, node("n3")).len(), 6);
         assert_eq!(document, toml::from_str(expected).unwrap());
         assert_eq!(adapt(&mut document, node("n3")), Vec::<String>::new());
     }

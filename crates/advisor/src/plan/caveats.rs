@@ -176,9 +176,15 @@ fn reads_cannot(needs: &Needs, layout: &Layout) -> Vec<String> {
     let mut list = Vec::new();
     match needs.kind {
         Reads::Strong => list.push(
-            "Strong reads from replicas: only the writer is sure to have every commit.".to_owned(),
+            "Strong reads from replicas: only the writer answers them. See --kind fresh.".to_owned(),
         ),
         Reads::Fresh => list.push(
+            "All fresh reads from replicas: the writer answers if a replica is distant or late, and \
+             answers large results and reads after a transaction's first write. The plan omits that \
+             load. --kind read_your_writes leaves more reads to replicas."
+                .to_owned(),
+        ),
+        Reads::OwnWrites => list.push(
             "Reads from replicas right after a write: the session's reads go to the writer until a \
              replica has replayed that write. The plan omits the writer's load from redirected \
              reads. Sessions that write all the time always read from the writer."

@@ -37,7 +37,8 @@ fn gateway(needs: &Needs, commits: &Commits) -> Gateway {
     let mut gateway = Gateway { pool: pool(commits), ..Gateway::default() };
     match needs.kind {
         Reads::Strong => gateway.consistency = Consistency::Strong,
-        Reads::Fresh => {}
+        Reads::Fresh => gateway.consistency = Consistency::Fresh,
+        Reads::OwnWrites => gateway.consistency = Consistency::ReadYourWrites,
         Reads::Stale(age) => {
             gateway.consistency = Consistency::Bounded;
             gateway.max_staleness_ms = (age.as_millis() as u64).max(1);

@@ -32,7 +32,7 @@ pub(super) fn place(needs: &Needs, layout: &mut Layout) -> Result<ReadCapacity, 
     let needed = usize::try_from(needs.reads.div_ceil(usable)).unwrap_or(usize::MAX);
     let purpose = match needs.kind {
         Reads::Reporting => Purpose::Reporting,
-        Reads::Fresh | Reads::Stale(_) | Reads::Strong => Purpose::Read,
+        Reads::Fresh | Reads::OwnWrites | Reads::Stale(_) | Reads::Strong => Purpose::Read,
     };
     let sites = needs.read_sites();
     while after_loss(layout, needs.kind) < needed {
@@ -90,7 +90,7 @@ fn on_the_writer(needs: &Needs, usable: u64) -> Result<ReadCapacity, Contradicti
                 "Only the writer answers strong reads, and {rate} reads/s are more than the \
                  {usable} reads/s planned for one host"
             ),
-            "Use weaker reads (--kind fresh still shows a session's own writes), a larger host \
+            "Use replicas (--kind fresh still shows every acknowledged commit), a larger host \
              (--capacity), or several clusters",
         ));
     }
@@ -115,7 +115,7 @@ fn summary(needs: &Needs, layout: &Layout, usable: u64, needed: usize) -> ReadCa
     };
     let whose = match kind {
         Reads::Reporting => "reporting nodes",
-        Reads::Fresh | Reads::Stale(_) | Reads::Strong => "replicas",
+        Reads::Fresh | Reads::OwnWrites | Reads::Stale(_) | Reads::Strong => "replicas",
     };
     let mut because = format!(
         "{rate} reads/s ÷ {usable} for each replica ({} % of {}) = {}. The loss of {} leaves \
@@ -125,7 +125,7 @@ fn summary(needs: &Needs, layout: &Layout, usable: u64, needed: usize) -> ReadCa
         many(needed, "replica"),
         lost(needs),
     );
-    let plain = matches!(kind, Reads::Fresh | Reads::Stale(_));
+    let plain = matches!(kind, Reads::Fresh | Reads::OwnWrites | Reads::Stale(_));
     if plain && extra == 0 {
         because += " The `ha` nodes are enough for the planned reads.";
     } else if plain {

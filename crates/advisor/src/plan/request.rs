@@ -43,8 +43,10 @@ const LOSSES_MAX: u8 = 3;
 pub enum Reads {
     /// Every acknowledged commit.
     Strong,
-    /// Earlier writes of the same session.
+    /// Every acknowledged commit, also on replicas.
     Fresh,
+    /// Earlier writes of the same session.
+    OwnWrites,
     /// Data that is at most this old.
     Stale(Duration),
     /// Reports, on separate nodes.
@@ -189,7 +191,7 @@ impl Needs {
             write_capacity: request.write_capacity,
             write_bytes,
             kind: request.kind.unwrap_or_else(|| {
-                assumed.push("reads must see earlier writes of their session (--kind)".to_owned());
+                assumed.push("reads must never be stale (--kind)".to_owned());
                 Reads::Fresh
             }),
             zones: zones(request, survive, &mut assumed),
@@ -252,7 +254,7 @@ impl Needs {
         if matches!(self.kind, Reads::Stale(age) if age.is_zero()) {
             return no(
                 "Reads with --kind stale:0s would have to see every commit",
-                "Use --kind strong, or a greater age (--kind stale:2s)",
+                "Use --kind strong or fresh, or a greater age (--kind stale:2s)",
             );
         }
         Ok(())

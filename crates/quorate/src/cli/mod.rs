@@ -616,10 +616,11 @@ pub struct PlanArgs {
     #[arg(long, value_name = "SIZE", value_parser = plan::words::size)]
     pub write_bytes: Option<u64>,
     /// Data that reads must see:
-    ///   strong     every commit
-    ///   fresh      the session's own writes
-    ///   stale:5s   every commit older than 5 s
-    ///   reporting  any data, on separate nodes
+    ///   strong            every commit, on the writer
+    ///   fresh             every commit, also on replicas
+    ///   read_your_writes  the session's own writes
+    ///   stale:5s          every commit older than 5 s
+    ///   reporting         any data, on separate nodes
     #[arg(long, verbatim_doc_comment, value_parser = plan::words::kind)]
     pub kind: Option<Reads>,
     /// Names of the regions, the writer's region first: eu,us,ap. Or the number of regions: 3.

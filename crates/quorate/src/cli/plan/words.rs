@@ -76,10 +76,11 @@ pub fn kind(text: &str) -> Parsed<Reads> {
     match text {
         "strong" => Ok(Reads::Strong),
         "fresh" => Ok(Reads::Fresh),
+        "read_your_writes" => Ok(Reads::OwnWrites),
         "reporting" => Ok(Reads::Reporting),
         _ => text
             .strip_prefix("stale:")
-            .ok_or_else(|| "use strong, fresh, stale:5s or reporting".to_owned())
+            .ok_or_else(|| "use strong, fresh, read_your_writes, stale:5s or reporting".to_owned())
             .and_then(time)
             .map(Reads::Stale),
     }

@@ -32,6 +32,7 @@ pub mod hidden_values;
 mod host_load;
 pub mod host_needs;
 pub mod join;
+mod latest;
 mod ldap;
 pub mod link_port;
 pub mod lock;

@@ -31,7 +31,7 @@ const FINDINGS_EVERY: Duration = Duration::from_millis(500);
 
 /// Interval between two of the page's requests to the writer's node for a report.
 const REPORT_EVERY: Duration = Duration::from_secs(2);
-/// How long its answer may take.
+/// How long a rendering waits for its answer. A later rendering shows a late one.
 const REPORT_WAIT: Duration = Duration::from_millis(150);
 
 /// The only list of subsystems, in the order of the web page.

@@ -65,7 +65,7 @@ pub(super) fn runbook(name: &str) -> (StatusCode, Markup) {
 /// The result of `quorate review`. Only refuted items are not folded.
 pub(super) fn review(items: &[Item]) -> Markup {
     if items.is_empty() {
-        let text = "The review took too long. Wait for the page to try again, or run ";
+        let text = "The review is still running. Wait a moment, or run ";
         return html! { p { (text) code { "quorate review" } "." } };
     }
     let of = |verdict| items.iter().filter(move |i| i.verdict == verdict);

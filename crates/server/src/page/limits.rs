@@ -18,9 +18,9 @@ pub(crate) const WATCHERS_MAX: usize = 32;
 pub(crate) const SECTIONS_WAITING_MAX: usize = 16;
 /// Interval between two reviews while somebody watches.
 pub(crate) const REVIEW_EVERY: Duration = Duration::from_secs(20);
-/// How long a review may take. It queries the local server.
+/// How long a rendering waits for a review. A later rendering shows a late one.
 pub(crate) const REVIEW_WAIT: Duration = Duration::from_millis(150);
-/// How long the gateway's threads may take to report their statistics.
+/// The same for the statistics of the gateway's threads.
 pub(crate) const METER_WAIT: Duration = Duration::from_millis(100);
 /// Interval at which the gateway's statistics are recorded for its charts.
 pub(crate) const TREND_EVERY: Duration = Duration::from_secs(10);

@@ -13,6 +13,7 @@ use axum::body::{Body, Bytes};
 use hyper::body::Frame;
 use quorate_advisor::review::Item;
 use quorate_api::clients::ClientsReport;
+use quorate_gateway::Metrics;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::time::{Interval, MissedTickBehavior, interval, sleep, timeout};
 
@@ -26,6 +27,7 @@ use super::picture::{Period, Source};
 use super::trend::Trend;
 use super::unlogged::LastUnlogged;
 use super::view::{Section, Viewer, client_list, lag, personal, sections};
+use crate::latest::Latest;
 use crate::memo::Memo;
 
 /// All sections as they were at one moment, in each variant that a browser can ask for.
@@ -67,8 +69,10 @@ pub(crate) struct Live {
     permits: Arc<Semaphore>,
     /// The gateway's recent throughput and latency.
     pub trend: Arc<Trend>,
+    /// The gateway's last statistics.
+    pub metrics: Latest<Arc<Metrics>>,
     /// The last result of `quorate review`.
-    pub review: Memo<Vec<Item>>,
+    pub review: Latest<Vec<Item>>,
     /// The unlogged tables, for that review.
     pub unlogged: LastUnlogged,
     /// The last list of clients.
@@ -82,7 +86,8 @@ impl Default for Live {
             running: Mutex::new(false),
             permits: Arc::new(Semaphore::new(WATCHERS_MAX)),
             trend: Arc::default(),
-            review: Memo::default(),
+            metrics: Latest::default(),
+            review: Latest::default(),
             unlogged: LastUnlogged::default(),
             clients: Memo::default(),
         }

@@ -42,7 +42,7 @@ pub(crate) struct Picture {
     pub running: Option<Running>,
     /// Past drills, newest first.
     pub drills: Vec<Record>,
-    /// The result of `quorate review`, at most [`REVIEW_EVERY`] old.
+    /// The result of the last `quorate review`. Empty while there is none.
     pub review: Vec<Item>,
     /// Statistics of this node's gateway. `None` if the gateway did not answer in time.
     pub traffic: Option<Traffic>,
@@ -122,8 +122,11 @@ pub(super) struct Local {
 impl Source for Local {
     async fn picture(&self) -> Picture {
         let Self { api, live } = self;
-        let meter = tokio::time::timeout(METER_WAIT, api.meter.read());
-        let checks = async { Some(checklist(api, live.unlogged.get(api)).await) };
+        let meter = api.meter.clone();
+        let read = async move { meter.read().await.ok().map(Arc::new) };
+        let meter = live.metrics.get(Duration::ZERO, METER_WAIT, read);
+        let (own, unlogged) = (api.clone(), live.unlogged.get(api));
+        let checks = async move { Some(checklist(&own, unlogged).await) };
         let earlier = api.agent.status();
         let panels = async {
             let mut panels = Vec::new();
@@ -139,10 +142,7 @@ impl Source for Local {
         let document = state.document_copy();
         Picture {
             status: api.agent.status(),
-            traffic: metrics
-                .ok()
-                .and_then(Result::ok)
-                .map(|m| traffic(&m, &document, live.trend.ticks())),
+            traffic: metrics.map(|m| traffic(&m, &document, live.trend.ticks())),
             review: review.unwrap_or_default(),
             panels,
             clients: None,

@@ -60,7 +60,7 @@ fn lag(status: &ClusterStatus) -> String {
 }
 
 fn gateway(picture: &Picture) -> String {
-    let Some(traffic) = &picture.traffic else { return "did not answer in time".to_owned() };
+    let Some(traffic) = &picture.traffic else { return "has not answered yet".to_owned() };
     let waiting = count(traffic.pools.iter().map(|pool| pool.waiting).sum());
     format!(
         "clients on this node: {}; waiting for a connection: {waiting}",
@@ -87,7 +87,7 @@ fn drills(picture: &Picture) -> String {
 
 fn review(picture: &Picture) -> String {
     if picture.review.is_empty() {
-        return "took too long".to_owned();
+        return "is still running".to_owned();
     }
     let of = |verdict| picture.review.iter().filter(|item| item.verdict == verdict).count();
     let (proved, refuted) = (of(Verdict::Proved), of(Verdict::Refuted));

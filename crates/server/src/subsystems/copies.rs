@@ -19,9 +19,9 @@ use quorate_core::finding::Finding;
 use super::{REPORT_EVERY, REPORT_WAIT};
 use crate::context::{Api, Panel, Reply, Routes, Subsystem, on_writer};
 use crate::exposition::{Out, gauge};
+use crate::latest::Latest;
 use crate::markup::Head::Text;
 use crate::markup::{head, prose, wide};
-use crate::memo::Memo;
 use crate::random::random_hex;
 use crate::web::problem::{refused, unavailable};
 
@@ -34,12 +34,12 @@ pub(super) struct TableCopies {
     node: Arc<Node>,
     jobs: Arc<CopyJobs>,
     /// The writer's last reports.
-    shown: Memo<Vec<CopyReport>>,
+    shown: Latest<Vec<CopyReport>>,
 }
 
 impl TableCopies {
     pub(super) fn new(node: &Arc<Node>) -> Self {
-        Self { node: Arc::clone(node), jobs: Arc::default(), shown: Memo::default() }
+        Self { node: Arc::clone(node), jobs: Arc::default(), shown: Latest::default() }
     }
 
     fn reports(&self) -> Vec<CopyReport> {
@@ -92,7 +92,8 @@ impl Subsystem for TableCopies {
     fn panel<'a>(&'a self, api: &'a Api, _: &'a ClusterStatus) -> BoxFuture<'a, Option<Panel>> {
         Box::pin(async {
             let own = Some(self.reports()).filter(|own| !own.is_empty())?;
-            let ask = async { all(api.clone(), ()).await.ok() };
+            let api = api.clone();
+            let ask = async move { all(api, ()).await.ok() };
             let reports = self.shown.get(REPORT_EVERY, REPORT_WAIT, ask).await.unwrap_or(own);
             let line =
                 list(reports.iter().map(|it| format!("`{}`: {}", it.name, it.progress.words())));

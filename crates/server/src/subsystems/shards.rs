@@ -23,9 +23,9 @@ use serde::Deserialize;
 use super::REPORT_EVERY;
 use crate::context::{Api, Panel, RemoteCall, Reply, Routes, Subsystem, on_writer};
 use crate::exposition::{Out, gauge};
+use crate::latest::Latest;
 use crate::markup::Head::Text;
 use crate::markup::{head, prose, wide};
-use crate::memo::Memo;
 use crate::web::problem::{Problem, refused};
 
 /// How long the page waits for the writers of all groups.
@@ -34,12 +34,12 @@ const GROUPS_WAIT: std::time::Duration = std::time::Duration::from_millis(800);
 pub(super) struct Shards {
     /// `None` on a witness.
     context: Option<Arc<Context>>,
-    shown: Memo<Vec<GroupReport>>,
+    shown: Latest<Vec<GroupReport>>,
 }
 
 impl Shards {
     pub(super) fn new(agent: &Arc<Agent>) -> Self {
-        Self { context: Context::new(agent), shown: Memo::default() }
+        Self { context: Context::new(agent), shown: Latest::default() }
     }
 }
 
@@ -80,7 +80,8 @@ impl Subsystem for Shards {
     fn panel<'a>(&'a self, api: &'a Api, _: &'a ClusterStatus) -> BoxFuture<'a, Option<Panel>> {
         Box::pin(async {
             let own = api.node.parts.consensus.state().shards.clone()?;
-            let ask = async { groups(api.clone(), ()).await.ok() };
+            let api = api.clone();
+            let ask = async move { groups(api, ()).await.ok() };
             let reports = self.shown.get(REPORT_EVERY, GROUPS_WAIT, ask).await.unwrap_or_default();
             let line = format!(
                 "This cluster is `{}`, one of {} groups of database `{}`",

@@ -16,17 +16,17 @@ use quorate_core::finding::Finding;
 use super::{REPORT_EVERY, REPORT_WAIT};
 use crate::context::{Api, Panel, Routes, Subsystem};
 use crate::exposition::Out;
-use crate::memo::Memo;
+use crate::latest::Latest;
 
 pub(super) struct Slots {
     local: Arc<features::slots::Slots>,
     /// The last report about the writer's slots.
-    report: Memo<SlotsReport>,
+    report: Latest<SlotsReport>,
 }
 
 impl Slots {
     pub(super) fn new(agent: &Agent) -> Self {
-        Self { local: Arc::clone(&agent.slots), report: Memo::default() }
+        Self { local: Arc::clone(&agent.slots), report: Latest::default() }
     }
 }
 
@@ -53,7 +53,8 @@ impl Subsystem for Slots {
         status: &'a ClusterStatus,
     ) -> BoxFuture<'a, Option<Panel>> {
         Box::pin(async {
-            let ask = async { routes::of_writer(api).await.ok() };
+            let api = api.clone();
+            let ask = async move { routes::of_writer(&api).await.ok() };
             let report = self.report.get(REPORT_EVERY, REPORT_WAIT, ask).await;
             Some(page::panel(status, report.as_ref()))
         })

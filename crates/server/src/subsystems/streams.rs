@@ -21,7 +21,7 @@ use quorate_streams::{Error, Feeds};
 use super::{REPORT_EVERY, REPORT_WAIT};
 use crate::context::{Api, Panel, Routes, Subsystem};
 use crate::exposition::{Out, flag, gauge, seconds};
-use crate::memo::Memo;
+use crate::latest::Latest;
 use crate::web::problem::{Problem, refused};
 
 const AREA: &str = "streams";
@@ -52,14 +52,14 @@ const METRICS: [(&str, &str, Figure); 6] = [
 pub(super) struct ChangeStreams {
     feeds: Arc<Feeds>,
     /// The writer's last reports.
-    shown: Memo<Vec<StreamReport>>,
+    shown: Latest<Vec<StreamReport>>,
 }
 
 impl ChangeStreams {
     pub(super) fn new(agent: &Agent) -> Self {
         Self {
             feeds: Feeds::new(Arc::clone(&agent.node), Arc::clone(&agent.slots)),
-            shown: Memo::default(),
+            shown: Latest::default(),
         }
     }
 }
@@ -94,7 +94,8 @@ impl Subsystem for ChangeStreams {
             if api.node.parts.consensus.state().streams.is_empty() {
                 return None;
             }
-            let ask = async { admin::all(api.clone(), ()).await.ok() };
+            let api = api.clone();
+            let ask = async move { admin::all(api, ()).await.ok() };
             Some(page::panel(
                 &self.shown.get(REPORT_EVERY, REPORT_WAIT, ask).await.unwrap_or_default(),
             ))

@@ -26,8 +26,8 @@ use tokio::time::timeout;
 use super::{REPORT_EVERY, REPORT_WAIT};
 use crate::context::{Api, LocalWriter, Panel, Reply, Routes, Subsystem, forward, on_writer};
 use crate::exposition::{Out, gauge};
+use crate::latest::Latest;
 use crate::markup::prose;
-use crate::memo::Memo;
 use crate::web::client;
 use crate::web::problem::refused;
 
@@ -39,12 +39,16 @@ pub(super) struct Upgrades {
     agent: Arc<Agent>,
     upgrade_progress: Arc<UpgradeProgress>,
     /// The writer's last report.
-    shown: Memo<UpgradeReport>,
+    shown: Latest<UpgradeReport>,
 }
 
 impl Upgrades {
     pub(super) fn new(agent: &Arc<Agent>) -> Self {
-        Self { agent: Arc::clone(agent), upgrade_progress: Arc::default(), shown: Memo::default() }
+        Self {
+            agent: Arc::clone(agent),
+            upgrade_progress: Arc::default(),
+            shown: Latest::default(),
+        }
     }
 
     fn report(&self) -> Option<UpgradeReport> {
@@ -104,10 +108,11 @@ impl Subsystem for Upgrades {
     fn panel<'a>(&'a self, api: &'a Api, _: &'a ClusterStatus) -> BoxFuture<'a, Option<Panel>> {
         Box::pin(async {
             self.report()?;
-            let ask = async { status(api.clone(), ()).await.ok()?.upgrade };
+            let api = api.clone();
+            let ask = async move { status(api, ()).await.ok()?.upgrade };
             let report = self.shown.get(REPORT_EVERY, REPORT_WAIT, ask).await;
             let line =
-                report.map_or("The writer's node does not answer".to_owned(), |it| it.line());
+                report.map_or("The writer's node has not answered yet".to_owned(), |it| it.line());
             let details = html! { section { h2 { "Major upgrade" } p { (prose(&line)) } } };
             Some(Panel { area: AREA, title: "Upgrade", line, details })
         })

@@ -1,5 +1,7 @@
 //! The cluster document: settings that all nodes share through consensus.
 
+mod setting_values;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -325,7 +327,10 @@ pub struct Document {
     /// without this section keeps the present one.
     #[serde(skip_serializing_if = "Defaults::is_empty")]
     pub defaults: Defaults,
-    /// PostgreSQL settings for every node, checked against `pg_settings`.
+    /// PostgreSQL settings for every node, checked against `pg_settings`. Numbers and booleans are
+    /// stored as strings.
+    #[serde(deserialize_with = "setting_values::read")]
+    #[schemars(extend("additionalProperties" = {"type": ["string", "number", "boolean"]}))]
     pub postgresql: BTreeMap<String, String>,
     /// Settings of single nodes.
     pub nodes: BTreeMap<NodeId, NodeSpec>,

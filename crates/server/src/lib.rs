@@ -64,4 +64,4 @@ mod traffic;
 pub mod web;
 mod world;
 
-pub use page::headline;
+pub use page::{event_notes, headline};

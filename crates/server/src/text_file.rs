@@ -103,4 +103,16 @@ mod tests {
         let error = toml::<toml::Table>(&long).unwrap_err().to_string();
         assert!(error.contains("line 2") && error.len() < 200, "{error}");
     }
+
+    #[test]
+    fn numbers_and_booleans_of_postgresql_become_text() {
+        let read = |line| document(&format!("[postgresql]\n{line}"));
+        for value in ["200", "-1", "1.1", "false"] {
+            assert_eq!(read(format!("a = {value}")).unwrap().postgresql["a"], value);
+        }
+        for wrong in ["a = [1]", "a = nan", "a.b = 1", "a = 2026-01-01"] {
+            let error = read(wrong.to_owned()).unwrap_err().to_string();
+            assert!(error.contains("line 2") && error.contains("a number or a boolean"), "{error}");
+        }
+    }
 }

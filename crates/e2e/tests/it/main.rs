@@ -95,6 +95,7 @@ mod timings;
 mod tokens;
 mod told;
 mod two_nodes;
+mod typed_commands;
 mod unfit_hosts;
 mod unlogged;
 mod upgrade;

@@ -1,5 +1,6 @@
 //! `quorate config`: shows, changes, compares and rolls back the cluster document.
 
+mod get;
 mod origins;
 
 use std::collections::VecDeque;
@@ -28,6 +29,11 @@ pub enum ConfigCommand {
         /// Print this older version.
         #[arg(long)]
         version: Option<u64>,
+    },
+    /// Print one setting or section. The exit code is 3 if the cluster document gives it no value.
+    Get {
+        /// The setting, such as gateway.pool.size or postgresql.work_mem.
+        key: String,
     },
     /// Edit the cluster document with $EDITOR, then check and apply it.
     Edit,
@@ -72,6 +78,7 @@ pub enum ConfigCommand {
 pub(crate) async fn config(global: &Global, command: ConfigCommand) -> Result<()> {
     match command {
         ConfigCommand::Show { version } => show_document(global, version).await,
+        ConfigCommand::Get { key } => get::get(global, &key).await,
         ConfigCommand::Edit => edit(global).await,
         ConfigCommand::Apply { file, dry_run } => {
             let text = text_file::read(file.as_ref())?;
@@ -107,6 +114,8 @@ const EMPTY: &str = "the cluster document is empty, so Quorate changed nothing. 
 /// Such a rollback would keep the current values, and report success.
 const HIDDEN_VERSION: &str = "that version has hidden values, so Quorate changed nothing. Run the \
                               command on a node, or pass the node's --admin-token";
+/// The sections in which a key without a section is looked up, for a suggestion.
+const SECTIONS: [&str; 6] = ["gateway", "gateway.pool", "archive", "backup", "disk", "targets"];
 /// Most names in the note about settings that a document resets.
 const RESET_NAMES_MAX: usize = 20;
 /// Versions requested at once: all stored versions may be too large for one answer.
@@ -318,17 +327,39 @@ async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool
 
 /// The document without one setting.
 fn without_value(document: &Document, key: &str) -> Result<String> {
-    // A trial value reveals a misspelled name, which would otherwise change nothing.
-    match with_value(document, key, "0") {
-        Err(error) if error.to_string().contains("unknown field") => Err(error),
-        _ => changed(document, key, None),
+    check_key(document, key)?;
+    changed(document, key, None)
+}
+
+/// Rejects a key that the document cannot have, and suggests the section that it may lack.
+fn check_key(document: &Document, key: &str) -> Result<()> {
+    // A trial value reveals an unknown name.
+    let unknown = |key: &str| {
+        let text = changed(document, key, Some(0.into())).ok()?;
+        let error = toml::from_str::<Document>(&text).err()?;
+        error.message().contains("unknown field").then(|| error.message().to_owned())
+    };
+    let path = config_keys::path(key)?;
+    let Some(error) = unknown(key) else { return Ok(()) };
+    if path.first().is_some_and(|section| unknown(section).is_none()) {
+        return Err(Failure::Refused(format!("{key}: {error}")).into());
     }
+    let known = SECTIONS.iter().map(|it| format!("{it}.{key}")).find(|it| unknown(it).is_none());
+    let advice = match known {
+        Some(known) => format!("Use {known}"),
+        None => format!(
+            "If it is a setting of PostgreSQL, use postgresql.{key}. Quorate's own are in \
+             docs/reference/configuration.md"
+        ),
+    };
+    Err(Failure::Refused(format!("unknown field `{key}`. {advice}")).into())
 }
 
 /// The document with one value, in the first meaning that fits the setting's type.
 fn with_value(document: &Document, key: &str, value: &str) -> Result<String> {
+    check_key(document, key)?;
     let mut first_error = None;
-    for meaning in config_keys::meanings(value) {
+    for meaning in config_keys::meanings(key, value) {
         let text = changed(document, key, Some(meaning))?;
         match toml::from_str::<Document>(&text) {
             Ok(_) => return Ok(text),
@@ -482,6 +513,7 @@ mod tests {
         for (key, value, more) in [
             ("gateway.pool.size", "40", "[gateway.pool]\nsize = 40"),
             ("postgresql.max_connections", "200", "max_connections = '200'"),
+            ("postgresql.app.version", "1.10", "'app.version' = '1.10'"),
             ("postgresql.shared_buffers", "1GB", "shared_buffers = '1GB'"),
         ] {
             assert_eq!(
@@ -515,5 +547,19 @@ mod tests {
         let cli = <crate::cli::Cli as clap::Parser>::parse_from(["quorate", "--dir=/none", "ca"]);
         let empty = ConfigCommand::Apply { file: "/dev/null".to_owned(), dry_run: false };
         assert_eq!(config(&cli.global, empty).await.unwrap_err().to_string(), EMPTY);
+    }
+
+    #[test]
+    fn a_key_without_its_section_gets_a_suggestion() {
+        for (key, advice) in [
+            ("shared_buffers", "use postgresql.shared_buffers."),
+            ("max_connections", "use postgresql.max_connections."),
+            ("auto_explain.log_analyze", "use postgresql.auto_explain.log_analyze."),
+            ("consistency", "Use gateway.consistency"),
+            ("gateway.pool.sise", "`size`"),
+        ] {
+            let error = with_value(&Document::default(), key, "1").unwrap_err().to_string();
+            assert!(error.contains(advice) && !error.contains("sync_nodes"), "{error}");
+        }
     }
 }

@@ -4,11 +4,18 @@ use anyhow::{Context, Result, ensure};
 use toml::{Table, Value};
 
 /// The section whose names may contain dots, such as `auto_explain.log_analyze`.
-const POSTGRESQL: &str = "postgresql";
+pub(super) const POSTGRESQL: &str = "postgresql";
 
 /// The possible meanings of a value on the command line: as TOML if it parses, then as a string.
-pub(super) fn meanings(value: &str) -> impl Iterator<Item = Value> {
-    value.parse().ok().into_iter().chain([value.into()])
+/// PostgreSQL gets a number as it was typed, because 1.10 may be a version.
+pub(super) fn meanings(key: &str, value: &str) -> impl Iterator<Item = Value> {
+    let is_text = matches!(path(key).as_deref(), Ok([section, _]) if section == POSTGRESQL);
+    value
+        .parse()
+        .ok()
+        .filter(|it: &Value| it.is_str() || !is_text)
+        .into_iter()
+        .chain([value.into()])
 }
 
 /// Sets a value, and creates its sections. `None` removes the setting.
@@ -43,7 +50,7 @@ pub(super) fn reset(before: &Table, given: &Table, after: &Table) -> Vec<String>
 }
 
 /// Splits a key as TOML does, so that quotes protect dots.
-fn path(key: &str) -> Result<Vec<String>> {
+pub(super) fn path(key: &str) -> Result<Vec<String>> {
     let wrong = || format!("{key:?} is not a setting's name, such as gateway.pool.size");
     let mut rest = Value::Table(format!("{key} = 0").parse().ok().with_context(wrong)?);
     let mut path = Vec::new();

@@ -4,7 +4,7 @@ use quorate_api::cluster::{FailoverRequest, SwitchoverRequest};
 
 use super::{
     Cli, Command, DdlCommand, address, alerts, backfill, backup, ca, clients, cluster, config,
-    copy, ddl, delayed, demo, drain, drill, generated, lead, operate, plan, recover, region,
+    copy, ddl, delayed, demo, drain, drill, generated, lead, operate, plan, psql, recover, region,
     restore, review, shards, show, slots, start, stream, tables, top, upgrade, validate, waiting,
 };
 
@@ -23,16 +23,19 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Explain { long } => show::explain(global, long).await,
         Command::Alerts { command } => alerts::alerts(global, command).await,
         Command::Events { last, follow } => show::events(global, last, follow).await,
-        Command::Switchover { to, allow_unfit, wait } => {
+        Command::Switchover { node, to, allow_unfit, wait } => {
+            let to = node.or(to);
             let wait = wait.map_or(operate::WRITER_WAIT, waiting::Wait::InAll);
             operate::switchover(global, SwitchoverRequest { to, allow_unfit }, wait).await
         }
-        Command::Failover { to, allow_loss, allow_unfit, wait } => {
+        Command::Failover { node, to, allow_loss, allow_unfit, wait } => {
+            let to = node.or(to);
             let wait = wait.map_or(operate::WRITER_WAIT, waiting::Wait::InAll);
             operate::failover(global, FailoverRequest { to, allow_loss, allow_unfit }, wait).await
         }
         Command::Drain { node, wait } => drain::drain(global, node, wait).await,
         Command::Undrain { node, wait } => drain::undrain(global, node, wait).await,
+        Command::Psql { arguments } => psql::psql(global, &arguments).await,
         Command::Pause => operate::pause(global, true).await,
         Command::Resume => operate::pause(global, false).await,
         Command::Restart { node, rolling, wait } => {

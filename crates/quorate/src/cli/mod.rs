@@ -28,6 +28,7 @@ mod moment;
 mod new_node;
 pub mod operate;
 pub mod plan;
+mod psql;
 pub mod recover;
 #[cfg(test)]
 mod reference;
@@ -74,6 +75,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     (
         "Operate",
         &[
+            "psql",
             "switchover",
             "drain",
             "undrain",
@@ -224,11 +226,22 @@ pub enum Command {
         #[arg(long, value_parser = quorate_server::notify::page_address)]
         page: Option<String>,
     },
+    /// Open psql on the cluster, through a node's gateway.
+    ///
+    /// The role is `postgres`, unless -U or PGUSER names another. psql asks for the password, unless
+    /// the node's file `superuser.password` has it.
+    Psql {
+        /// Arguments for psql, after all options of Quorate.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<std::ffi::OsString>,
+    },
     /// Make another node the writer. No commit is lost, and writes pause for a fraction of a
     /// second.
     Switchover {
         /// The next writer. Default: the best standby.
-        #[arg(long)]
+        node: Option<NodeId>,
+        /// The same as NODE.
+        #[arg(long, conflicts_with = "node")]
         to: Option<NodeId>,
         /// Accept a writer whose host is unfit. With other collations, its indexes on text are wrong
         /// until you run REINDEX.
@@ -241,7 +254,9 @@ pub enum Command {
     /// Force an election, for a faulty writer that Quorate considers healthy.
     Failover {
         /// Preferred next writer among standbys with equal WAL.
-        #[arg(long)]
+        node: Option<NodeId>,
+        /// The same as NODE.
+        #[arg(long, conflicts_with = "node")]
         to: Option<NodeId>,
         /// Let the election lose up to this many bytes of the former writer's WAL, or `any` for an
         /// unknown loss. You need this option only if commits did not wait for standbys.

@@ -119,6 +119,9 @@ pub fn picture(status: &ClusterStatus) -> String {
     for finding in &status.findings {
         let _ = writeln!(out, "{}: {}", finding.severity, finding.text());
     }
+    for note in quorate_server::event_notes(status) {
+        let _ = writeln!(out, "info: {note}");
+    }
     // A node of an older release sends no findings.
     for warning in status.warnings.iter().filter(|_| status.findings.is_empty()) {
         let _ = writeln!(out, "warning: {warning}");
@@ -357,5 +360,18 @@ mod tests {
     fn a_cell_fakes_no_row_and_controls_no_terminal() {
         let rows = [["a\nn9", "1"], ["\x1b[2J", "2"]].map(|row| row.map(str::to_owned).to_vec());
         assert_eq!(table(&rows), "a\\nn9      1\n\\u001b[2J  2\n");
+    }
+
+    #[test]
+    fn the_note_about_a_failover_is_shown() {
+        let alert = serde_json::json!({
+            "stage": "firing", "rule": "failover-happened", "subject": "", "severity": "info",
+            "since": 0, "sentence": "n1 took over",
+        });
+        let text = picture(&ClusterStatus {
+            alerts: vec![serde_json::from_value(alert).unwrap()],
+            ..good()
+        });
+        assert!(text.contains("is one note") && text.contains("\ninfo: n1 took over"), "{text}");
     }
 }

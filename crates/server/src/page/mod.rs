@@ -49,7 +49,7 @@ use quorate_core::Because;
 use quorate_core::state::Change;
 use quorate_gateway::Meter;
 use serde::Deserialize;
-pub use verdict::headline;
+pub use verdict::{event_notes, headline};
 use view::{Frame, Viewer};
 
 use crate::context::{Api, propose};

@@ -42,17 +42,19 @@ pub fn headline(status: &ClusterStatus) -> String {
     of_status(status).sentence
 }
 
+/// The notes that the headline counts beside the findings. A recent failover is no finding, because
+/// it is over.
+pub fn event_notes(status: &ClusterStatus) -> impl Iterator<Item = String> {
+    let events =
+        status.alerts.iter().filter(|a| a.stage == Stage::Firing && a.alert.key.rule.is_event());
+    events.map(|it| format!("{} (at {} UTC)", it.alert.sentence, markup::time(it.alert.since)))
+}
+
 fn of_status(status: &ClusterStatus) -> Verdict {
     let trouble =
         |finding: &Finding| Trouble { level: finding.severity.into(), text: finding.text() };
     let mut troubles: Vec<Trouble> = status.findings.iter().map(trouble).collect();
-    // A recent failover is no finding, because it is over.
-    let events =
-        status.alerts.iter().filter(|a| a.stage == Stage::Firing && a.alert.key.rule.is_event());
-    troubles.extend(events.map(|told| Trouble {
-        level: Level::Notice,
-        text: format!("{} (at {} UTC)", told.alert.sentence, markup::time(told.alert.since)),
-    }));
+    troubles.extend(event_notes(status).map(|text| Trouble { level: Level::Notice, text }));
     let writer = operate::writes(status);
     troubles.sort_by_key(|t| std::cmp::Reverse(t.level));
     let worst = troubles.first().map_or(Level::Good, |t| t.level);

@@ -14,10 +14,10 @@ const OVERRIDDEN: &str = "[postgresql]";
 /// The value of a setting, and its source.
 #[derive(Debug, Serialize)]
 pub(super) struct Origin {
-    name: &'static str,
-    value: String,
+    pub name: &'static str,
+    pub value: String,
     /// Empty: all nodes.
-    nodes: Vec<NodeId>,
+    pub nodes: Vec<NodeId>,
     from: String,
 }
 

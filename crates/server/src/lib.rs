@@ -34,6 +34,7 @@ pub mod hidden_values;
 mod host_load;
 pub mod host_needs;
 pub mod join;
+mod latest;
 mod ldap;
 pub mod link_port;
 pub mod lock;
@@ -65,4 +66,4 @@ mod traffic;
 pub mod web;
 mod world;
 
-pub use page::headline;
+pub use page::{event_notes, headline};

@@ -50,7 +50,7 @@ use quorate_core::Because;
 use quorate_core::state::Change;
 use quorate_gateway::Meter;
 use serde::Deserialize;
-pub use verdict::headline;
+pub use verdict::{event_notes, headline};
 use view::{Frame, Viewer};
 
 use crate::context::{Api, propose};
@@ -150,7 +150,7 @@ async fn full_page(
         p { "There is no such page, or the cluster does not use this part of Quorate." }
         p { a.button href="/" { "Overview" } }
     } };
-    let (me, cluster) = (picture.status.me, picture.status.cluster_id.as_str());
+    let (me, cluster) = (picture.status.me, &picture.status.cluster());
     let frame = Frame { title: "Not found · Quorate", me, cluster, viewer };
     answer(StatusCode::NOT_FOUND, frame.around(&html! {}, &content, None))
 }
@@ -189,7 +189,7 @@ fn changes(
 
 /// A page without sections, such as a question or a runbook.
 fn framed(api: &Api, viewer: Viewer, title: &str, content: &Markup) -> Markup {
-    let cluster = &api.node.parts.consensus.state().cluster_id;
+    let cluster = &api.agent.status().cluster();
     let frame = Frame { title, me: api.node.parts.me, cluster, viewer };
     frame.around(&html! {}, content, None)
 }

@@ -22,6 +22,7 @@ HARMLESS = {
         "/api/slots/lag", "/api/drills", "/api/drill/plan", "/api/drill/progress",
         "/api/combinations", "/api/ca/trust", "/api/names",
         "/api/upgrade", "/api/copies", "/api/unlogged",
+        "/api/logs", "/api/report",
         "/api/clients", "/api/clients/statements", "/api/clients/local",
     ],
     "do not affect the health of the cluster": [

@@ -18,6 +18,7 @@ mod endpoint;
 pub mod follow;
 pub mod lag;
 pub mod link;
+pub mod logs;
 pub mod node_name;
 pub mod openapi;
 pub mod regions;

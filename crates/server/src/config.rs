@@ -340,6 +340,16 @@ impl Config {
         self.dir.join("pg")
     }
 
+    /// PostgreSQL's log file.
+    pub fn postgres_log(&self) -> PathBuf {
+        self.postgres_dir().join("postgresql.log")
+    }
+
+    /// The file with a copy of Quorate's recent log.
+    pub fn own_log(&self) -> PathBuf {
+        self.dir.join("quorate.log")
+    }
+
     /// PostgreSQL's data directory.
     pub fn data_dir(&self) -> PathBuf {
         self.file.postgres.data_dir.clone().unwrap_or_else(|| self.postgres_dir().join("data"))

@@ -31,8 +31,8 @@ pub(crate) struct Api {
     pub node: Arc<Node>,
     /// Its features, and the cluster's status.
     pub agent: Arc<Agent>,
-    /// The node's directory.
-    pub dir: std::path::PathBuf,
+    /// The node's directory, and its `quorate.toml` as it was at the start.
+    pub config: Arc<crate::config::Config>,
     /// Conducts drills, and causes this node's failures in drills.
     pub conductor: Arc<Conductor>,
     /// Reads the gateway's metrics.

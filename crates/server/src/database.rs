@@ -38,7 +38,7 @@ pub(crate) fn options_of_any(config: &Config) -> Result<ServerOptions> {
         data_dir: config.data_dir(),
         run_dir: sockets.join("run"),
         relay_dir: sockets.join("relay"),
-        log_file: home.join("postgresql.log"),
+        log_file: config.postgres_log(),
         wal_dir: file.wal_dir.clone(),
         run_as,
         environment: environment(config)?,

@@ -9,6 +9,8 @@
 //!
 //! - `quorate clients`: `routes/clients.rs` → `gateway/src/worker/clients.rs`,
 //!   `api/src/clients/merge.rs`; after a new password, `gateway/src/worker/former_passwords.rs`
+//! - `quorate logs`: `quorate/src/cli/logs.rs` → `routes/logs.rs` → `log_reader.rs`; `log/file.rs`
+//! - What `quorate report` may hold: `report.rs` → `report/`, `log/outline.rs`
 //! - Hidden values on the web port: `page/redaction.rs` → `hidden_values.rs`
 //! - A start from a list of peers: `peers.rs` → `peers/wait.rs`, `peers/admit.rs` →
 //!   `peers/decide.rs`; `quorate/src/cli/start/origin.rs`
@@ -37,6 +39,7 @@ mod ldap;
 pub mod link_port;
 pub mod lock;
 pub mod log;
+pub mod log_reader;
 mod markup;
 mod memo;
 pub mod metrics;
@@ -50,6 +53,7 @@ mod postgres_log;
 mod probes;
 pub mod random;
 pub mod reachable;
+pub mod report;
 mod routes;
 mod settings_check;
 pub mod start;

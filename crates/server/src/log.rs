@@ -1,7 +1,9 @@
 //! The log of a running node. Only one thread writes to standard error, so a collector that stops
 //! reading, or has gone, costs lines and nothing else.
 
+mod file;
 mod lines;
+mod outline;
 mod queue;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -10,7 +12,10 @@ use std::panic::PanicHookInfo;
 use std::sync::OnceLock;
 
 use anyhow::{Context, Result};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
+pub(crate) use self::file::{Record, keep_in, keep_last_error};
 use self::lines::Lines;
 use self::queue::Queue;
 
@@ -35,9 +40,9 @@ pub(crate) fn start() -> Result<()> {
         .with_env_filter(filter)
         .with_writer(move || Lines(queue));
     let done = if std::env::var("QUORATE_LOG_FORMAT").is_ok_and(|format| format == "json") {
-        builder.json().try_init()
+        builder.json().finish().with(file::ToFile).try_init()
     } else {
-        builder.with_ansi(false).with_target(false).try_init()
+        builder.with_ansi(false).with_target(false).finish().with(file::ToFile).try_init()
     };
     if let Err(error) = done {
         print(&format!("quorate: logging is not available: {error}"));
@@ -56,6 +61,7 @@ pub fn print(text: &str) {
 
 /// Waits a moment for the last lines to be written.
 pub fn flush() {
+    file::flush();
     if let Some(queue) = QUEUE.get() {
         Queue::flush(queue);
     }
@@ -66,6 +72,7 @@ fn log_panic(info: &PanicHookInfo<'_>) {
     let thread = std::thread::current();
     let name = thread.name().unwrap_or("<unnamed>");
     print(&format!("thread '{name}' {info}"));
+    file::keep_panic(info);
     let backtrace = Backtrace::capture();
     if backtrace.status() == BacktraceStatus::Captured {
         print(&backtrace.to_string());

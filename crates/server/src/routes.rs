@@ -11,6 +11,7 @@ pub(crate) mod cluster;
 mod documents;
 mod drain;
 pub(crate) mod drills;
+mod logs;
 mod scrape;
 pub(crate) mod unlogged;
 mod validation;
@@ -36,6 +37,7 @@ fn endpoints(of_subsystems: Routes) -> Routes {
         .merge(drain::routes())
         .merge(unlogged::routes())
         .merge(clients::routes())
+        .merge(logs::routes())
         .merge(address::routes())
         .merge(alerts::routes())
         .merge(documents::routes())

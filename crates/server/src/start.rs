@@ -48,7 +48,7 @@ const SESSIONS_MAX: usize = 10_000;
 /// `quorate run`.
 pub async fn run(dir: &Path) -> Result<()> {
     crate::log::start()?;
-    run_node(dir, None).await
+    run_node(dir, None).await.inspect_err(crate::log::keep_last_error)
 }
 
 /// `quorate start`.
@@ -56,7 +56,7 @@ pub async fn start(options: &peers::Options, origin: Option<peers::Origin<'_>>) 
     peers::supervise_if_first().await?;
     crate::log::start()?;
     let admission = peers::prepare(options, origin).await?;
-    run_node(&options.dir, Some(admission)).await
+    run_node(&options.dir, Some(admission)).await.inspect_err(crate::log::keep_last_error)
 }
 
 async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
@@ -65,6 +65,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     let config = Config::load(dir)?;
     config.file.notify.iter().try_for_each(crate::notify::Receiver::check_host)?;
     let _lock = lock_node(&config)?;
+    crate::log::keep_in(config.own_log())?;
     superseded::check(&config)?;
     crate::take_over::complete(&config).await?;
     let (node, orders) = build_node(&config).await?;
@@ -89,9 +90,8 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     );
     let (meter, scraped) = (gateway.meter(), Arc::default());
     let page = page::routes(meter.clone());
-    let dir = config.dir.clone();
     let api = Api {
-        dir,
+        config: Arc::new(config.clone()),
         node: Arc::clone(&node),
         agent: Arc::clone(&agent),
         conductor,

@@ -54,6 +54,7 @@ mod leaving;
 mod lived_in;
 mod locked_catalogs;
 mod logins;
+mod logs;
 mod major_version;
 mod moves;
 mod network;

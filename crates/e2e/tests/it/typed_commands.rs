@@ -44,7 +44,7 @@ fn a_name_settings_a_switchover_and_psql() -> Result<()> {
 
 #[test]
 fn a_plan_chooses_the_consistency_level_of_the_same_name() -> Result<()> {
-    let binary = quorate_e2e::Binary::find()?;
+    let binary = quorate_e2e::binary::Binary::find()?;
     for kind in ["strong", "fresh", "read_your_writes"] {
         let plan = Command::new(binary.path()).args(["plan", "--kind", kind]).output()?;
         let plan = String::from_utf8(plan.stdout)?;

@@ -4,8 +4,9 @@ use quorate_api::cluster::{FailoverRequest, SwitchoverRequest};
 
 use super::{
     Cli, Command, DdlCommand, address, alerts, backfill, backup, ca, clients, cluster, config,
-    copy, ddl, delayed, demo, drain, drill, generated, lead, operate, plan, psql, recover, region,
-    restore, review, shards, show, slots, start, stream, tables, top, upgrade, validate, waiting,
+    copy, ddl, delayed, demo, drain, drill, generated, lead, logs, operate, plan, psql, recover,
+    region, report, restore, review, shards, show, slots, start, stream, tables, top, upgrade,
+    validate, waiting,
 };
 
 /// Runs a command.
@@ -23,6 +24,8 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Explain { long } => show::explain(global, long).await,
         Command::Alerts { command } => alerts::alerts(global, command).await,
         Command::Events { last, follow } => show::events(global, last, follow).await,
+        Command::Logs(args) => logs::logs(global, args).await,
+        Command::Report { file } => Box::pin(report::report(global, file)).await,
         Command::Switchover { node, to, allow_unfit, wait } => {
             let to = node.or(to);
             let wait = wait.map_or(operate::WRITER_WAIT, waiting::Wait::InAll);

@@ -18,11 +18,13 @@ pub mod demo;
 mod dispatch;
 mod drain;
 pub mod drill;
+mod each_node;
 mod follower;
 mod from_archive;
 mod generated;
 mod help;
 mod lead;
+mod logs;
 mod long_work;
 mod moment;
 mod new_node;
@@ -34,6 +36,7 @@ pub mod recover;
 mod reference;
 pub mod region;
 mod replace;
+mod report;
 pub mod restore;
 pub mod review;
 mod shards;
@@ -71,7 +74,7 @@ const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (commit ", env!("QUOR
 const GROUPS: &[(&str, &[&str])] = &[
     ("Try", &["demo", "plan"]),
     ("Set up", &["init", "token", "join", "run", "start", "config", "ca", "completions"]),
-    ("Look", &["status", "top", "clients", "explain", "events", "alerts", "metrics"]),
+    ("Look", &["status", "top", "clients", "explain", "events", "logs", "alerts", "metrics"]),
     (
         "Operate",
         &[
@@ -87,7 +90,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "standalone",
         ],
     ),
-    ("Repair", &["failover", "rebuild", "address", "recover"]),
+    ("Repair", &["failover", "rebuild", "address", "recover", "report"]),
     ("Change schema and data", &["ddl", "backfill"]),
     ("Upgrade and move", &["upgrade", "copy"]),
     ("Feed other systems", &["stream"]),
@@ -196,6 +199,17 @@ pub enum Command {
         /// Wait for new events until Ctrl-C.
         #[arg(long)]
         follow: bool,
+    },
+    /// Show Quorate's and PostgreSQL's logs of all nodes, in order of time.
+    ///
+    /// With --url, this needs --admin-token. The exit code is 4 if a node's logs are missing.
+    Logs(logs::LogsArgs),
+    /// Write one file for a bug report, without secrets, statements or rows.
+    ///
+    /// It works without a majority, and on a stopped node. With --url, it needs --admin-token.
+    Report {
+        /// A new file (`-`: standard output). Default: quorate-report-TIME.json
+        file: Option<PathBuf>,
     },
     /// Show alerts that fire, are about to fire, or are silenced.
     Alerts {

@@ -417,6 +417,6 @@ async fn standalone(api: Api, (): ()) -> Reply<Standalone> {
         }
         let _removed = Box::pin(remove_node(&api, me, Duration::from_secs(60), false)).await?;
     }
-    let released = crate::hand_back::of_running(&api.node, &api.dir, is_last).await;
+    let released = crate::hand_back::of_running(&api.node, &api.config.dir, is_last).await;
     released.map_err(|e| unavailable(format!("{e:#}")))
 }

@@ -51,10 +51,13 @@ fn access_rules_and_settings_travel_and_overrides_stay() -> Result<()> {
     let pair = Pair::apart(1)?;
     create_roles(&pair.east)?;
     admit(&pair.east, "former")?;
+    run(&pair.east, &["config", "set", "name", "east"])?;
     let Pair { east, west, line: _line } = pair.connect()?;
     let set = |cluster, name: &str, value| {
         run(cluster, &["config", "set", &format!("postgresql.{name}"), value])
     };
+    west.refuses("n1", &["config", "get", "name"], &["does not set name"])?;
+    run(&west, &["config", "set", "name", "west"])?;
     set(&west, "work_mem", "9MB")?;
     set(&east, "work_mem", "7MB")?;
     set(&east, "timezone", "Europe/Berlin")?;
@@ -88,6 +91,7 @@ fn access_rules_and_settings_travel_and_overrides_stay() -> Result<()> {
     scenario.step("access rules of its own are a warning");
     admit(&east, "shop")?;
     wait_finding(&west, "follower-own-access", "has its own gateway.access")?;
+    ensure!(status(&east)["cluster_name"] == "east" && status(&west)["cluster_name"] == "west");
     east.check_logs()?;
     west.check_logs()
 }

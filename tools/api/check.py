@@ -24,6 +24,7 @@ HARMLESS = {
         "/api/queries", "/api/queries/statements", "/api/queries/local",
         "/api/database", "/api/database/local",
         "/api/upgrade", "/api/copies", "/api/unlogged",
+        "/api/logs", "/api/report",
         "/api/clients", "/api/clients/statements", "/api/clients/local",
     ],
     "do not affect the health of the cluster": [

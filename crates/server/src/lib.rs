@@ -11,6 +11,8 @@
 //!   `api/src/clients/merge.rs`; after a new password, `gateway/src/worker/former_passwords.rs`
 //! - PostgreSQL's metrics and `quorate queries`: `subsystems/database.rs` → `watch/src/lib.rs`;
 //!   `page/database.rs`
+//! - `quorate logs`: `quorate/src/cli/logs.rs` → `routes/logs.rs` → `log_reader.rs`; `log/file.rs`
+//! - What `quorate report` may hold: `report.rs` → `report/`, `log/outline.rs`
 //! - Hidden values on the web port: `page/redaction.rs` → `hidden_values.rs`
 //! - A start from a list of peers: `peers.rs` → `peers/wait.rs`, `peers/admit.rs` →
 //!   `peers/decide.rs`; `quorate/src/cli/start/origin.rs`
@@ -39,6 +41,7 @@ mod ldap;
 pub mod link_port;
 pub mod lock;
 pub mod log;
+pub mod log_reader;
 mod markup;
 mod memo;
 pub mod metrics;
@@ -52,6 +55,7 @@ mod postgres_log;
 mod probes;
 pub mod random;
 pub mod reachable;
+pub mod report;
 mod routes;
 mod settings_check;
 pub mod start;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_agent::node::wall_millis;
 use quorate_api::queries::OpenTransaction;
 use tokio::sync::mpsc;
+use tokio::time::sleep;
 
 use crate::limits::{SAMPLE_EVERY, reuse};
 use crate::session::{Answer, Failure, Session};
@@ -24,7 +25,8 @@ pub(crate) enum Question {
 pub(crate) async fn run(shared: Arc<Shared>, mut questions: mpsc::Receiver<Question>) {
     let mut connection = Connection::default();
     let mut answers = Answers::default();
-    let mut due = Box::pin(quorate_tasks::tick(SAMPLE_EVERY));
+    // No tick, because each sample would then meet the same periodic work.
+    let mut due = Box::pin(sleep(SAMPLE_EVERY));
     loop {
         let question = tokio::select! {
             biased;
@@ -39,7 +41,7 @@ pub(crate) async fn run(shared: Arc<Shared>, mut questions: mpsc::Receiver<Quest
         let rows = async { session?.rows("EXECUTE sample").await }.await;
         let active = rows.ok().map(|rows| rows.iter().map(sessions::active).collect());
         shared.memory().sessions.record(wall_millis(), active);
-        due.set(quorate_tasks::tick(SAMPLE_EVERY));
+        due.set(sleep(SAMPLE_EVERY));
     }
 }
 

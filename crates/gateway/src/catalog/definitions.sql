@@ -1,4 +1,5 @@
--- Lists what the wanted objects run and use. `graph.rs` reads the rows. A use is `r` (read or call), `w`
+-- Quorate's gateway lists what the wanted objects run and use.
+-- `graph.rs` reads the rows. A use is `r` (read or call), `w`
 -- (write) or `d` (default value), and an OID. Owner 0 has the code that belongs to no other object.
 --
 -- All joins are lookups by index, because the statistics of a catalog that has just grown would lead

@@ -214,6 +214,8 @@ impl Pool {
     /// may ask for that, so role `quorate` has it as a setting.
     pub(super) fn without_event_triggers(&self, mut config: Config) -> Config {
         if config.get_user() != Some(ROLE) {
+            // `quorate queries` would take these statements for a user's.
+            add_options(&mut config, "-c pg_stat_statements.track=none");
             add_options(&mut config, super::without_event_triggers(&self.options));
         }
         config

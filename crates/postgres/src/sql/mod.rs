@@ -180,7 +180,7 @@ impl Admin {
             |name| {
                 let pool = Pool::of_database(&self.options, &self.superuser, name).unlogged();
                 let mut login = pool.without_event_triggers(pool.login());
-                add_options(&mut login, "-c pg_stat_statements.track=none -c role=pg_monitor");
+                add_options(&mut login, "-c role=pg_monitor");
                 login
             },
         );

@@ -4,6 +4,8 @@ mod sessions;
 mod statements;
 mod tables;
 
+use std::ops::Range;
+
 use maud::{Markup, html};
 use quorate_api::database::DatabaseReport;
 use quorate_api::queries::QueriesReport;
@@ -54,18 +56,19 @@ pub(super) fn contents(
     ]
 }
 
-/// A table whose first columns are so many figures. A row may have a statement below it.
+/// A table whose columns in a range have figures. A row may have a statement below it.
 fn listing<'a, const N: usize>(
     label: &str,
-    (columns, figures): ([&'static str; N], usize),
+    (columns, figures): ([&'static str; N], Range<usize>),
     rows: impl Iterator<Item = ([String; N], Option<&'a String>)>,
 ) -> Markup {
-    let heading = |(at, name)| if at < figures { Head::Figure(name) } else { Head::Text(name) };
+    let heading =
+        |(at, name)| if figures.contains(&at) { Head::Figure(name) } else { Head::Text(name) };
     let table = html! { table.listing {
         (head(&Vec::from_iter(columns.into_iter().enumerate().map(heading))))
         @for (cells, statement) in rows { tbody {
             tr { @for (at, cell) in cells.iter().enumerate() {
-                td class=[(at < figures).then_some("n")] data-label=(columns[at]) {
+                td class=[figures.contains(&at).then_some("n")] data-label=(columns[at]) {
                     @if cell.is_empty() { "—" } @else { (cell) }
                 }
             } }

@@ -99,7 +99,7 @@ fn applications(report: &DatabaseReport) -> Markup {
     html! { @if !busiest.is_empty() {
         details #db-applications {
             summary { "By application" }
-            (listing("The busiest applications", (columns, 1), rows))
+            (listing("The busiest applications", (columns, 0..1), rows))
         }
     } }
 }

@@ -16,7 +16,7 @@ pub(super) fn transactions(report: &QueriesReport, shows_text: bool) -> Markup {
     let rows =
         report.transactions.iter().map(|it| (it.cells(), it.text.as_ref().filter(|_| shows_text)));
     html! {
-        (listing("The oldest transactions", (TRANSACTION_COLUMNS, 1), rows))
+        (listing("The oldest transactions", (TRANSACTION_COLUMNS, 0..1), rows))
         p.soft {
             "An old transaction keeps its locks, and can keep vacuum from removing rows. On a standby, it \
              can delay replay. " a href="/page/clients" { "Clients" } " shows its address, and whom it blocks."
@@ -51,5 +51,5 @@ fn costliest(report: &QueriesReport, by: Order, shows_text: bool) -> Markup {
     }
     let rows =
         top.into_iter().map(|it| (report.cells(it, by), it.text.as_ref().filter(|_| shows_text)));
-    listing(&format!("Statements by {}", by.word()), (STATEMENT_COLUMNS, FIGURES), rows)
+    listing(&format!("Statements by {}", by.word()), (STATEMENT_COLUMNS, 0..FIGURES), rows)
 }

@@ -27,58 +27,53 @@ pub(super) fn tables(report: &DatabaseReport) -> Markup {
 }
 
 fn scanned(report: &DatabaseReport) -> Markup {
-    let columns = ["Scanned rows", "Scans", "Rows per scan", "Index scans", "Table", "Database"];
+    let columns = ["Table", "Database", "Scanned rows", "Scans", "Rows per scan", "Index scans"];
     let cells = |it: Table| {
         let each = count(it.scanned_rows / it.scans.max(1));
         [
+            name(&it),
+            it.database,
             count(it.scanned_rows),
             count(it.scans),
             each,
             count(it.index_scans),
-            name(&it),
-            it.database,
         ]
     };
     let heading = "Read in sequence most: frequent scans of many rows may lack an index";
-    part(heading, (columns, 4), report.top(TableOrder::Scans, ROWS_MAX), cells)
+    part(heading, columns, report.top(TableOrder::Scans, ROWS_MAX), cells)
 }
 
 fn unvacuumed(report: &DatabaseReport) -> Markup {
-    let columns = ["Dead rows", "Share", "Last vacuum", "Autovacuum", "Table", "Database"];
+    let columns = ["Table", "Database", "Dead rows", "Share", "Last vacuum", "Autovacuum"];
     let cells = |it: Table| {
         let share = 100.0 * it.dead_rows as f64 / (it.dead_rows + rows(&it)) as f64;
         let age = it.vacuumed_at.max(it.autovacuumed_at).map(|at| report.at.saturating_sub(at));
         let last = age.map(|age| format!("{} ago", ms(age))).unwrap_or_default();
         let autovacuum = if it.has_autovacuum { "on" } else { "off" }.to_owned();
-        [count(it.dead_rows), format!("{share:.0} %"), last, autovacuum, name(&it), it.database]
+        [name(&it), it.database, count(it.dead_rows), format!("{share:.0} %"), last, autovacuum]
     };
-    part("Most in need of vacuum", (columns, 3), report.top(TableOrder::DeadRows, ROWS_MAX), cells)
+    part("Most in need of vacuum", columns, report.top(TableOrder::DeadRows, ROWS_MAX), cells)
 }
 
 fn largest(report: &DatabaseReport) -> Markup {
-    let columns = ["Size", "Of that, indexes", "Estimated rows", "Table", "Database"];
+    let columns = ["Table", "Database", "Size", "Of that, indexes", "Estimated rows"];
     let cells = |it: Table| {
-        [
-            bytes(it.by(TableOrder::Size)),
-            bytes(it.index_bytes),
-            count(rows(&it)),
-            name(&it),
-            it.database,
-        ]
+        let (size, rows) = (bytes(it.by(TableOrder::Size)), count(rows(&it)));
+        [name(&it), it.database, size, bytes(it.index_bytes), rows]
     };
-    part("Largest", (columns, 3), report.top(TableOrder::Size, ROWS_MAX), cells)
+    part("Largest", columns, report.top(TableOrder::Size, ROWS_MAX), cells)
 }
 
 fn part<const N: usize>(
     heading: &str,
-    columns: ([&'static str; N], usize),
+    columns: [&'static str; N],
     tables: Vec<Table>,
     cells: impl Fn(Table) -> [String; N],
 ) -> Markup {
     html! {
         h3 { (heading) }
         @if tables.is_empty() { p { "None is known." } } @else {
-            (listing(heading, columns, tables.into_iter().map(|it| (cells(it), None))))
+            (listing(heading, (columns, 2..N), tables.into_iter().map(|it| (cells(it), None))))
         }
     }
 }

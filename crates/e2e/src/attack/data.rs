@@ -8,7 +8,6 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, ensure};
-use quorate_core::replay::BUDGET_MS;
 use quorate_history::Outcome;
 
 use super::client::{Client, Scene, number};
@@ -42,8 +41,7 @@ pub(super) fn configure(cluster: &Cluster) -> Result<()> {
         &["config", "set", "postgresql.max_prepared_transactions", PLACES],
     )?;
     // As in a new cluster that is not `--small`. Without it, the job can outrun a returning node.
-    cluster
-        .command_until_done("n1", &["config", "set", "replay_budget_ms", &BUDGET_MS.to_string()])?;
+    cluster.command_until_done("n1", &["config", "set", "replay_budget_ms", "3000"])?;
     cluster.command_until_done("n1", &["restart", "--rolling"])?;
     cluster.wait_healthy().map(drop)
 }

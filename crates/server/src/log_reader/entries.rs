@@ -34,7 +34,7 @@ pub(super) fn of_postgresql(bytes: &[u8], zones: &mut Zones, mut near: WallMilli
         // Each database logs in its own encoding.
         let line = String::from_utf8_lossy(line);
         let timed = split_time(&line)
-            .and_then(|(local, zone, rest)| Some((zones.to_utc(local, zone, near)?, rest)));
+            .and_then(|(local, zone, rest)| Some((zones.in_utc(local, zone, near)?, rest)));
         let (at, text) = timed.map_or((None, &*line), |(at, rest)| (Some(at), rest));
         near = at.unwrap_or(near);
         let continues = |last: &&mut Entry| match at {

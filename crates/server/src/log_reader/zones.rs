@@ -29,7 +29,7 @@ impl Zones {
     }
 
     /// Of several possible times, this returns the one closest to `near`.
-    pub(super) fn to_utc(
+    pub(super) fn in_utc(
         &mut self,
         local: DateTime,
         name: &str,

@@ -1,7 +1,5 @@
 //! The cluster document: settings that all nodes share through consensus.
 
-mod setting_values;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -329,7 +327,7 @@ pub struct Document {
     pub defaults: Defaults,
     /// PostgreSQL settings for every node, checked against `pg_settings`. Numbers and booleans are
     /// stored as strings.
-    #[serde(deserialize_with = "setting_values::read")]
+    #[serde(deserialize_with = "crate::setting_values::read")]
     #[schemars(extend("additionalProperties" = {"type": ["string", "number", "boolean"]}))]
     pub postgresql: BTreeMap<String, String>,
     /// Settings of single nodes.

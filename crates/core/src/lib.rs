@@ -27,6 +27,7 @@ pub mod compatibility;
 pub mod defaults;
 pub mod document;
 pub mod role;
+mod setting_values;
 pub mod sizing;
 pub mod state;
 

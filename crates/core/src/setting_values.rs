@@ -15,7 +15,7 @@ enum Written {
     Boolean(bool),
 }
 
-pub(super) fn read<'de, D: Deserializer<'de>>(
+pub(crate) fn read<'de, D: Deserializer<'de>>(
     from: D,
 ) -> Result<BTreeMap<String, String>, D::Error> {
     let text = |value| match value {

@@ -41,7 +41,11 @@ pub(super) fn next_rule(
     let document = view.state.document();
     let end = status.server.as_ref().map_or(Lsn(0), |s| s.flushed);
     let attached = |n: NodeId| {
-        report.standbys.get(&n).is_some_and(|s| end.bytes_since(s.flushed) <= COHORT_ENTRY_LAG)
+        // A small node catches up before it has its vote. A full cohort would then promise a failover
+        // for which the voters have no majority.
+        let may_enter = view.voters.contains(&n) || current.cohort.contains(&n);
+        let link = report.standbys.get(&n).filter(|_| may_enter);
+        link.is_some_and(|s| end.bytes_since(s.flushed) <= COHORT_ENTRY_LAG)
     };
     let copies = copies(view, memory, &document, writer, &attached);
     if authority.rules.len() > 1 && !may_replace(current, authority.rules.len(), &copies) {

@@ -604,6 +604,16 @@ fn a_standby_that_caught_up_enters_the_rule() {
 }
 
 #[test]
+fn a_new_node_enters_the_rule_only_once_it_votes() {
+    let mut seen = Seen::serving();
+    seen.rule("a b", Policy::Copies(2));
+    seen.voters.remove(&node("c"));
+    assert_eq!(seen.opens(), None);
+    seen.voters.insert(node("c"));
+    assert_eq!(seen.opens(), Some(rule(2, "a b c", Policy::Copies(2))));
+}
+
+#[test]
 fn a_rule_changes_only_after_the_writer_adopted_the_last_one() {
     let mut seen = Seen::serving();
     seen.rule("a b", Policy::Copies(2));

@@ -1,6 +1,7 @@
 //! Fetches spans of the writer's files, with many requests under way.
 //!
-//! New WAL goes first, so that the writer need not keep the WAL of a long copy.
+//! In a copy, new WAL goes first, so that the writer need not keep it for hours. In a patch, the pages go
+//! first: under a batch job they would hardly get a turn, and all WAL until the last one joins the patch.
 
 use std::collections::VecDeque;
 use std::io::{Read, Seek, SeekFrom};
@@ -52,6 +53,8 @@ pub(super) struct Fetch<'a> {
     source: &'a Source,
     pub(super) wal: NewWal,
     pub(super) moved: Moved,
+    /// Whether WAL that is written during [`Self::files`] goes before them.
+    pub(super) follows_wal: bool,
     asked: VecDeque<Asked>,
     /// The WAL is wanted up to here.
     wal_end: Lsn,
@@ -62,7 +65,7 @@ pub(super) struct Fetch<'a> {
 impl<'a> Fetch<'a> {
     pub(super) fn new(worker: &'a Worker, source: &'a Source, wal: NewWal) -> Self {
         let (moved, asked, wal_end, files) = Default::default();
-        Self { worker, source, wal, moved, asked, wal_end, files }
+        Self { worker, source, wal, moved, follows_wal: true, asked, wal_end, files }
     }
 
     /// Fetches the WAL up to a flushed position.
@@ -93,7 +96,7 @@ impl<'a> Fetch<'a> {
         let mut spans = spans.into_iter().flat_map(Span::parts).peekable();
         let (mut due, mut looked) = (Instant::now(), Instant::now());
         while spans.peek().is_some() {
-            if looked.elapsed() >= WORK_LOOK {
+            if self.follows_wal && looked.elapsed() >= WORK_LOOK {
                 looked = Instant::now();
                 self.asked.push_back(Asked::Flushed(self.source.flushed(self.wal.position())));
             }

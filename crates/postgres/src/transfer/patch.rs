@@ -72,6 +72,7 @@ fn fill(
     check_cost(worker, own, flushed.bytes_since(own.fork))?;
     let timeline = history.timeline;
     let mut fetch = Fetch::new(worker, source, begin_wal(source, own, history, patch)?);
+    fetch.follows_wal = worker.breaks("pages first");
     fetch.wal_up_to(flushed, patch)?;
     fetch.wal.doubt.take().map_or(Ok(()), Err)?;
     let writers = source.listing(&listing::version(worker.options(), &own.bookmark))?;

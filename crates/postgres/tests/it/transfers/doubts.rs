@@ -183,3 +183,42 @@ async fn pg_rewind_is_refused_where_it_could_keep_diverged_hints() {
     let error = c.transfers.check_rewind(fork).await.unwrap_err();
     assert!(error.to_string().contains("may have ended after the fork"), "{error}");
 }
+
+/// Megabytes of WAL in a patch of 70 MB, while the writer makes up to 200 faster than the line carries.
+async fn wal_of_a_patch_under_load(broken: &'static str) -> u64 {
+    let root = memory();
+    let (a, b) = diverged(root.path(), &["DELETE FROM t"]).await;
+    fs::write(b.options.data_dir.join("pg_xact/0FFF"), vec![1; 70 << 20]).unwrap();
+    let (answered, mut answers) = tokio::sync::mpsc::channel(1);
+    let mut transfers = a.transfers.clone();
+    transfers.sabotage = Arc::new(move |what| {
+        if what == "answer" {
+            let _ = answered.blocking_send(());
+        }
+        what == broken
+    });
+    let write = async {
+        for _ in 0..100 {
+            answers.recv().await;
+            b.sql(
+                "SELECT pg_logical_emit_message(true, 'test', repeat('x', 2 << 20)), pg_sleep(0.1)",
+            )
+            .await;
+        }
+        answers.close();
+        std::future::pending().await
+    };
+    let moved = tokio::select! {
+        moved = transfers.patch(&b.options.run_dir, drop) => moved,
+        never = write => never,
+    };
+    moved.unwrap().unwrap().wal >> 20
+}
+
+#[tokio::test]
+#[ignore = "long, 1 min"]
+async fn new_wal_does_not_starve_the_pages_of_a_patch() {
+    let pages_first = wal_of_a_patch_under_load("").await;
+    let wal_first = wal_of_a_patch_under_load("pages first").await;
+    assert!(5 * pages_first < 4 * wal_first, "{pages_first} MB against {wal_first} MB");
+}

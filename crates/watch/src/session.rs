@@ -20,6 +20,9 @@ use crate::Shared;
 const LIMITS: &str = "-c lock_timeout=100ms -c statement_timeout=3s \
     -c max_parallel_workers_per_gather=0 -c stats_fetch_consistency=none";
 
+/// `pg_stat_statements` converts all texts to its database's encoding, and fails at the first bad one.
+const UNCONVERTIBLE: [SqlState; 2] =
+    [SqlState::CHARACTER_NOT_IN_REPERTOIRE, SqlState::UNTRANSLATABLE_CHARACTER];
 const BROKEN: &str = "the connection to its PostgreSQL failed: try again";
 
 /// Why a question has no answer.
@@ -47,6 +50,11 @@ impl From<tokio_postgres::Error> for Failure {
         Self::Passing(match error.as_db_error() {
             Some(error) if *error.code() == SqlState::LOCK_NOT_AVAILABLE => {
                 "a catalog is locked: try again".to_owned()
+            }
+            Some(error) if UNCONVERTIBLE.contains(error.code()) => {
+                "a name or statement from a database with another encoding cannot be converted. If texts \
+                 are missing, run `SELECT pg_stat_statements_reset()` on that node's private socket"
+                    .to_owned()
             }
             Some(error) => format!("its PostgreSQL reports: {}", error.message()),
             None => BROKEN.to_owned(),

@@ -24,8 +24,8 @@ const TEXTS_MAX: usize = 1000;
 /// Statements within functions are part of their caller's cost.
 fn source(schema: &str, has_texts: bool) -> String {
     format!(
-        "{schema}.pg_stat_statements({has_texts}) JOIN pg_database d ON d.oid = dbid
-         JOIN pg_roles r ON r.oid = userid WHERE toplevel AND calls > 0 AND rolname <> '{ROLE}'"
+        "{schema}.pg_stat_statements({has_texts})
+         WHERE toplevel AND calls > 0 AND userid IS DISTINCT FROM (SELECT to_regrole('{ROLE}')::oid)"
     )
 }
 
@@ -34,6 +34,7 @@ pub(crate) struct Statements {
     extension: extension::Extension,
     history: History,
     texts: BTreeMap<Key, String>,
+    roles: BTreeMap<u32, String>,
     /// The last count's result, and the end of its reuse.
     counted: Option<(Instant, Result<(), Failure>)>,
 }
@@ -64,13 +65,15 @@ impl Statements {
         {
             report = failure.report(shared.me);
         }
-        let statement = |(key, cost): (&Arc<Key>, &Cost)| Statement {
+        let databases = Arc::clone(&shared.memory().databases);
+        let name = |known: Option<&String>| known.map_or("(dropped)", String::as_str).to_owned();
+        let statement = |(key, cost): (&Key, &Cost)| Statement {
             id: key.id.to_string(),
-            database: key.database.clone(),
-            role: key.role.clone(),
+            database: name(databases.get(&key.database).map(|it| &it.name)),
+            role: name(self.roles.get(&key.role)),
             nodes: [shared.me].into(),
             cost: *cost,
-            text: self.texts.get(&**key).filter(|it| window.has_texts && !it.is_empty()).cloned(),
+            text: self.texts.get(key).filter(|it| window.has_texts && !it.is_empty()).cloned(),
             ..Statement::default()
         };
         let statements = sum.costs.iter().map(statement).collect();
@@ -92,7 +95,8 @@ impl Statements {
             format!(
                 "SELECT (1000 * extract(epoch FROM stats_reset))::bigint
                  FROM {schema}.pg_stat_statements_info();
-                 SELECT queryid, datname, rolname, calls, (1000 * (total_plan_time + total_exec_time))::bigint,
+                 SELECT 'role', oid, rolname FROM pg_roles;
+                 SELECT queryid, dbid, userid, calls, (1000 * (total_plan_time + total_exec_time))::bigint,
                    rows, (shared_blks_hit + shared_blks_read) * {page}, shared_blks_read * {page},
                    temp_blks_written * {page}, wal_bytes
                  FROM {}",
@@ -101,6 +105,9 @@ impl Statements {
         };
         let result = self.extension.rows(shared, query).await.map(|rows| {
             if let Some((info, rows)) = rows.split_first() {
+                let (roles, rows) =
+                    rows.split_at(rows.partition_point(|row| row.text(0) == "role"));
+                self.roles = roles.iter().map(|row| (row.get(1), row.get(2))).collect();
                 let counts = rows.iter().map(|row| (key(row), cost(row)));
                 self.history.record(wall_millis(), info.get(0), counts);
             }
@@ -114,8 +121,7 @@ impl Statements {
             self.texts.retain(|key, _| wanted.contains_key(key));
         }
         // PostgreSQL keeps no text of a statement that it has dropped.
-        let is_missing =
-            |key: &&Arc<Key>| !self.texts.contains_key(&***key) && self.history.has(key);
+        let is_missing = |key: &&Key| !self.texts.contains_key(key) && self.history.has(key);
         let missing = Vec::from_iter(wanted.keys().filter(is_missing));
         if missing.is_empty() {
             return Ok(());
@@ -124,7 +130,7 @@ impl Statements {
         let query = |schema: &str| {
             let (text, source) = (statement_as_hex(), source(schema, true));
             format!(
-                "SELECT queryid, datname, rolname, {text} FROM {source} AND queryid = ANY ('{{{ids}}}')"
+                "SELECT queryid, dbid, userid, {text} FROM {source} AND queryid = ANY ('{{{ids}}}')"
             )
         };
         let rows = self.extension.rows(shared, query).await?;

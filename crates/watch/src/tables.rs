@@ -3,6 +3,7 @@
 use quorate_api::database::{SCAN_ROWS_MIN, TABLES_MAX, Table};
 use quorate_api::queries::greatest;
 use quorate_core::state::WallMillis;
+use quorate_postgres::from_hex;
 
 use crate::file_sizes::FileSizes;
 use crate::session::Row;
@@ -15,6 +16,10 @@ const FIRST_USER_OID: u32 = 16384;
 pub(crate) fn query(sizes: &FileSizes) -> String {
     let largest = greatest(sizes.relations.range(FIRST_USER_OID..), RELATIONS_MAX, |it| *it.1);
     let largest = Vec::from_iter(largest.iter().map(|it| it.0.to_string())).join(",");
+    // Names in SQL_ASCII can have any bytes.
+    let encoding = "CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END";
+    let [schema, name] =
+        ["nspname", "relname"].map(|it| format!("encode(convert_to({it}, {encoding}), 'hex')"));
     format!(
         "WITH tables AS MATERIALIZED (
            SELECT oid, reltoastrelid, pg_stat_get_dead_tuples(oid) dead,
@@ -28,7 +33,7 @@ pub(crate) fn query(sizes: &FileSizes) -> String {
            UNION (SELECT * FROM tables WHERE dead > 0 ORDER BY dead DESC LIMIT {TABLES_MAX})
            UNION (SELECT * FROM tables WHERE scanned >= {SCAN_ROWS_MIN} * greatest(scans, 1)
              ORDER BY scanned DESC LIMIT {TABLES_MAX}))
-         SELECT nspname, relname,
+         SELECT {schema}, {name},
            concat_ws(' ', relfilenode, pg_relation_filenode(c.reltoastrelid),
              (SELECT min(pg_relation_filenode(indexrelid)) FROM pg_index WHERE indrelid = c.reltoastrelid)),
            index_files, pg_stat_get_live_tuples(c.oid), greatest(reltuples, 0)::numeric(40), dead, scans,
@@ -52,8 +57,8 @@ pub(crate) fn table(row: &Row, database: &str, sizes: &FileSizes, read_at: WallM
     };
     Table {
         database: database.to_owned(),
-        schema: row.get(0),
-        name: row.get(1),
+        schema: from_hex(row.text(0)),
+        name: from_hex(row.text(1)),
         read_at,
         table_bytes: bytes(2),
         index_bytes: bytes(3),

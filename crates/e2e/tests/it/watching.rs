@@ -93,6 +93,11 @@ fn reports_its_own_server(bin: &Path) -> Result<()> {
     shows(&cluster, "n1", &["pg_database_size_bytes", "template0"], &size)?;
     shows(&cluster, "n1", &["pg_stat_activity_count", "shop", "idle in transaction"], "1")?;
     shows(&cluster, "n1", &["pg_locks_count", "shop", "accessexclusivelock"], "1")?;
+    let ascii = "CREATE DATABASE bytes ENCODING 'SQL_ASCII' LOCALE 'C' TEMPLATE template0";
+    run(&mut writer, &["COMMIT", ascii])?;
+    let odd = "DO $$ BEGIN EXECUTE format('CREATE TABLE %I AS SELECT 1', E'caf\\xe9'); END $$";
+    run(&mut direct(&cluster, "n1", "bytes")?, &[odd, FLUSH])?;
+    shows(&cluster, "n1", &["pg_stat_user_tables_n_live_tup", "caf\u{fffd}"], "1")?;
     let text = scrape(&cluster, "n1")?;
     ensure!(text.contains("\npg_stat_bgwriter_checkpoints_req_total "), "{text}");
     let mut known = BTreeSet::new();
@@ -183,6 +188,13 @@ fn queries_names_the_costly_statements_of_all_nodes() -> Result<()> {
     let public = ask(&cluster, "n1", "/api/queries").context("no answer")?.to_string();
     ensure!(public.contains("idle in transaction") && !public.contains("secret"), "{public}");
     cluster.refuses("n1", &["queries", "--node", &witness], &["no node"])?;
+    run(&mut writer, &["COMMIT", "CREATE ROLE gone", "SET ROLE gone"])?;
+    run(&mut writer, &["SELECT 1 AS often"; 600])?;
+    run(&mut writer, &["RESET ROLE", "DROP ROLE gone"])?;
+    cluster.wait_until(limits::RECOVER, "a dropped role's calls count once", || {
+        let top = first(&cluster, &["--by", "calls"], "often").ok()?;
+        (top["role"] == "(dropped)" && top["cost"]["calls"] == 600).then_some(())
+    })?;
     cluster.kill_quorate(standby)?;
     cluster.refuses(
         &name,

@@ -1,7 +1,6 @@
 //! Turns PostgreSQL's totals since a reset into the costs of the last minutes. Pure.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
 
 use quorate_api::queries::{Cost, Order, STATEMENTS_MAX, greatest};
 use quorate_core::state::WallMillis;
@@ -11,14 +10,15 @@ use crate::limits::{KEPT_MS, MINUTE_MS};
 /// Statements that a minute keeps for each order. The others count only in its total.
 const KEPT_MAX: usize = 250;
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+/// By OIDs, which outlast a new name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Key {
     pub id: i64,
-    pub database: String,
-    pub role: String,
+    pub database: u32,
+    pub role: u32,
 }
 
-pub(super) type Costs = BTreeMap<Arc<Key>, Cost>;
+pub(super) type Costs = BTreeMap<Key, Cost>;
 
 /// What has ended between two times.
 #[derive(Debug, Clone, Default)]
@@ -51,8 +51,7 @@ impl History {
         let open = if same_minute { self.minutes.pop_back() } else { None };
         let mut minute = Span { to: now, ..open.unwrap_or_else(|| Span::empty(before.to, now)) };
         for (key, count) in counts {
-            let known = before.costs.remove_entry(&key);
-            let (key, old) = known.unwrap_or_else(|| (Arc::new(key), Cost::default()));
+            let old = before.costs.get(&key).copied().unwrap_or_default();
             // With less than before, PostgreSQL has dropped the statement and counts anew.
             let is_new = count.calls < old.calls || count.time_us < old.time_us;
             minute.add(&key, if is_new { count } else { count.combined(old, u64::saturating_sub) });
@@ -77,7 +76,7 @@ impl History {
             sum.from = sum.from.min(span.from);
             sum.total += span.total;
             for (key, cost) in &span.costs {
-                *sum.costs.entry(Arc::clone(key)).or_default() += *cost;
+                *sum.costs.entry(*key).or_default() += *cost;
             }
         }
         sum.keep_greatest(STATEMENTS_MAX);
@@ -90,17 +89,16 @@ impl Span {
         Self { from, to, ..Self::default() }
     }
 
-    fn add(&mut self, key: &Arc<Key>, cost: Cost) {
+    fn add(&mut self, key: &Key, cost: Cost) {
         if cost.calls > 0 {
-            *self.costs.entry(Arc::clone(key)).or_default() += cost;
+            *self.costs.entry(*key).or_default() += cost;
             self.total += cost;
         }
     }
 
     fn keep_greatest(&mut self, limit: usize) {
         let tops = Order::ALL.map(|order| greatest(&self.costs, limit, |it| it.1.by(order)));
-        self.costs =
-            tops.concat().into_iter().map(|(key, cost)| (Arc::clone(key), *cost)).collect();
+        self.costs = tops.concat().into_iter().map(|(key, cost)| (*key, *cost)).collect();
     }
 }
 
@@ -109,12 +107,8 @@ mod tests {
     use super::*;
 
     fn record(history: &mut History, minute: u64, reset: u64, calls: &[u64]) {
-        let count = |(id, &calls)| {
-            (
-                Key { id, database: String::new(), role: String::new() },
-                Cost { calls, ..Cost::default() },
-            )
-        };
+        let count =
+            |(id, &calls)| (Key { id, database: 1, role: 1 }, Cost { calls, ..Cost::default() });
         history.record(minute * MINUTE_MS, reset * MINUTE_MS, (0..).zip(calls).map(count));
     }
 

@@ -79,7 +79,8 @@ fn part<const N: usize>(
 }
 
 fn name(table: &Table) -> String {
-    format!("{}.{}", table.schema, table.name)
+    let part = |it: &String| if it.contains('.') { format!("{it:?}") } else { it.clone() };
+    [&table.schema, &table.name].map(part).join(".")
 }
 
 /// A new writer counts live rows from 0, until the table's next analysis.

@@ -20,15 +20,19 @@ pub struct Report<'a> {
 }
 
 impl Report<'_> {
-    /// The page with these results in place of its former ones.
+    /// The page with these results in place of its former ones. It only counts the tests that
+    /// passed after a change. One that failed and passed at one commit had no fix, and is named.
     pub fn put_into(&self, page: &str) -> Result<String> {
         let missing = |line: &str| format!("proof.md lacks the line {}: add it", line.trim());
         let (before, rest) = page.split_once(BEGIN).with_context(|| missing(BEGIN))?;
         let (_, after) = rest.split_once(END).with_context(|| missing(END))?;
-        Ok(format!("{before}{BEGIN}\n{}\n{}\n{END}{after}", self.table(), self.list(NAMES_SHOWN)))
+        let (table, origin) = (self.table(), self.origin());
+        let open = self.cases.iter().filter(|case| !self.passed_after_change(case));
+        let open = self.by_reason(open, NAMES_SHOWN);
+        Ok(format!("{before}{BEGIN}\n{table}\n{origin}{open}\n{END}{after}"))
     }
 
-    /// The verdict, the counts for each version, and the commits that they are from.
+    /// The verdict, and the counts for each version.
     pub fn table(&self) -> String {
         let has = |outcome| self.cases.iter().any(|case| self.journal.outcome(case) == outcome);
         let verdict = match (has(Outcome::NotRun), has(Outcome::Failed)) {
@@ -42,21 +46,50 @@ impl Report<'_> {
         for server in BTreeSet::from_iter(self.cases.iter().map(|case| case.server)) {
             text += &self.row(server);
         }
-        let mut commits: BTreeMap<&str, usize> = BTreeMap::new();
-        for entry in self.cases.iter().filter_map(|case| self.passed(case)) {
-            *commits.entry(&entry.commit).or_default() += 1;
-        }
-        let commits = Vec::from_iter(commits.iter().map(|(id, n)| format!("{n} at `{id}`")));
+        text
+    }
+
+    /// The tests that did not simply pass, and the commits of those that passed.
+    pub fn list(&self, names_max: usize) -> String {
+        let mut text = self.by_reason(self.cases.iter(), names_max);
+        let passes = self.passes_by_commit();
+        let commits = Vec::from_iter(passes.iter().map(|(id, n)| format!("{n} at `{id}`")));
         if !commits.is_empty() {
             let _ = writeln!(text, "\nPassed, by commit: {}.", commits.join(", "));
         }
         text
     }
 
-    /// The tests that did not simply pass, by reason.
-    pub fn list(&self, names_max: usize) -> String {
+    /// A paragraph on how far the table describes one commit. Empty if nothing has passed.
+    fn origin(&self) -> String {
+        let passes = self.passes_by_commit();
+        let Some((commit, most)) = passes.iter().max_by_key(|(_, count)| **count) else {
+            return String::new();
+        };
+        let all: usize = passes.values().sum();
+        let reruns = self.cases.iter().filter(|case| self.passed_after_change(case)).count();
+        format!(
+            "Of the {all} passes, {most} came from commit `{commit}`, and {reruns} followed a \
+             failure at an earlier commit.\n\n"
+        )
+    }
+
+    fn passes_by_commit(&self) -> BTreeMap<&str, usize> {
+        let mut passes: BTreeMap<&str, usize> = BTreeMap::new();
+        for entry in self.cases.iter().filter_map(|case| self.passed(case)) {
+            *passes.entry(&entry.commit).or_default() += 1;
+        }
+        passes
+    }
+
+    fn passed_after_change(&self, case: &Case) -> bool {
+        let both = self.passed(case).zip(self.journal.last_failure(case));
+        both.is_some_and(|(pass, failure)| pass.commit != failure.commit)
+    }
+
+    fn by_reason<'c>(&self, cases: impl Iterator<Item = &'c Case>, names_max: usize) -> String {
         let mut by_reason: BTreeMap<String, Vec<&Case>> = BTreeMap::new();
-        for case in self.cases {
+        for case in cases {
             if let Some(reason) = self.reason(case) {
                 by_reason.entry(reason).or_default().push(case);
             }

@@ -74,6 +74,11 @@ impl Trial {
         fs::write(self.dir.join("fixed"), "").unwrap();
     }
 
+    fn manual(&self) -> String {
+        let report = Report { cases: &self.cases, journal: &self.journal("").unwrap() };
+        report.put_into(&fs::read_to_string(root().unwrap().join(PROOF)).unwrap()).unwrap()
+    }
+
     #[track_caller]
     fn reports(&self, parts: &[&str]) {
         let report = Report { cases: &self.cases, journal: &self.journal("").unwrap() };
@@ -111,6 +116,20 @@ fn a_test_that_passes_without_a_fix_is_named() {
     trial.fix();
     trial.run("aaa");
     trial.reports(&["Both failed and passed at `aaa`\n  - `core broken`"]);
+    assert!(trial.manual().contains("`core broken`"));
+}
+
+#[test]
+fn the_manual_names_a_failure_until_its_fix_and_then_counts_it() {
+    let mut trial = Trial::new("core", &["broken", "fine"]);
+    trial.run("aaa");
+    assert!(trial.manual().contains("Failed at `aaa`\n  - `core broken`"));
+    trial.fix();
+    trial.options.again = true;
+    trial.run("bbb");
+    let page = trial.manual();
+    assert!(page.contains("Of the 2 passes, 2 came from commit `bbb`, and 1 followed"), "{page}");
+    assert!(!page.contains("core broken"), "{page}");
 }
 
 #[test]

@@ -34,14 +34,10 @@ pub struct Regress {
 }
 
 /// Tests that differ by design, and why. Any other difference is a defect.
-const BY_DESIGN: [(&str, &str); 8] = [
-    ("constraints", "the gateway rejects currval where clients share connections"),
+const BY_DESIGN: [(&str, &str); 4] = [
     ("guc", "a shared connection shows other clients' settings and the gateway's statements"),
-    ("prepare", "a connection has prepared statements of the gateway"),
-    ("sequence", "the gateway rejects currval where clients share connections"),
     ("stats", "PostgreSQL counts connections, which sessions share"),
     ("subscription", "synchronous_commit has a minimum in the cluster document"),
-    ("sysviews", "a connection has prepared statements of the gateway"),
     ("temp", "the demo's servers allow no prepared transactions"),
 ];
 

@@ -38,6 +38,7 @@ mod settings;
 pub mod spare;
 pub mod stopped;
 mod tail;
+mod tail_replay;
 pub(crate) mod transfers;
 mod version;
 pub(crate) mod wake_postmaster;
@@ -83,6 +84,8 @@ pub struct Database {
     pub(crate) quorum_waits: QuorumWaits,
     /// The last term whose writer accepted the local WAL as part of its history (R4).
     admitted: AtomicU64,
+    /// The end of the last tail that the server has failed to replay.
+    rejected_tail: AtomicU64,
     /// Locked while the server starts. True once Quorate has released the data.
     retired: tokio::sync::Mutex<bool>,
     /// The cluster's state.
@@ -156,6 +159,7 @@ impl Database {
             ceiling: Arc::default(),
             quorum_waits: QuorumWaits::default(),
             admitted: AtomicU64::new(0),
+            rejected_tail: AtomicU64::new(0),
             retired: tokio::sync::Mutex::new(false),
             server,
             cluster,

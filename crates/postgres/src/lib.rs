@@ -104,6 +104,7 @@ pub use disk_probe::{DiskHealth, DiskProbe};
 pub use disk_reserve::{inodes, release_reserve, reserve, reserved, room, room_at};
 pub use environment::Environment;
 pub use error::{Error, Retry};
+pub use exit_reason::LogMark;
 pub use fetched_wal::copy_dir;
 pub use former_files::{
     FORMER_FILES, adopt, change_owned, include_line, keep_former_files, read_owned,

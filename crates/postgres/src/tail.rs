@@ -5,10 +5,11 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Read};
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use quorate_core::limits::{TAIL_BYTES, WAL_PAGE_BYTES};
+use quorate_core::limits::{TAIL_BYTES, UNCHECKED_WAL_MAX, WAL_PAGE_BYTES};
 use quorate_core::overlap::TailSpan;
 use quorate_core::{Lsn, Report, Term, TimelineId};
 use quorate_wal::tail::{self, Frame};
@@ -127,7 +128,25 @@ impl Tail {
         self.span.end
     }
 
-    /// Writes its WAL after `from` into the server's segment, and flushes it. No walreceiver may be
+    /// Its records after `from` that may be torn. The writer has compared all earlier ones.
+    pub fn unchecked_records(&self, from: Lsn, segment_bytes: u64) -> Vec<Range<Lsn>> {
+        let TailSpan { start, end, .. } = self.span;
+        let sent = Lsn(start.0 + self.wal.len() as u64);
+        let ends = tail::record_ends(start, &self.wal, segment_bytes).unwrap_or_default();
+        let records = [&start].into_iter().chain(&ends).zip(&ends).map(|(at, end)| *at..*end);
+        let records = records.filter(|record| from <= record.start && record.end <= end);
+        records.filter(|record| sent.bytes_since(record.end) < UNCHECKED_WAL_MAX).collect()
+    }
+
+    /// Removes the file.
+    ///
+    /// # Errors
+    /// [`Error::Io`].
+    pub fn discard(options: &ServerOptions) -> Result<(), Error> {
+        remove(&path(options)).map(drop)
+    }
+
+    /// Writes a part of its WAL into the server's segment, and flushes it. No walreceiver may be
     /// connected.
     ///
     /// # Errors
@@ -135,16 +154,44 @@ impl Tail {
     pub fn place(
         &self,
         options: &ServerOptions,
+        part: Range<Lsn>,
+        segment_bytes: u64,
+    ) -> Result<(), Error> {
+        let offset = |at: Lsn| at.0.checked_sub(self.span.start.0).map(|it| it as usize);
+        let offsets = offset(part.start).zip(offset(part.end));
+        let wal = offsets.and_then(|(from, to)| self.wal.get(from..to));
+        self.write(options, part.start, wal.ok_or_else(|| self.gap(part.start))?, segment_bytes)
+    }
+
+    /// Undoes [`Self::place`] from `from` on. The server must be stopped, and must not need that WAL.
+    ///
+    /// # Errors
+    /// Those of [`Self::place`].
+    pub fn take_back(
+        &self,
+        options: &ServerOptions,
         from: Lsn,
         segment_bytes: u64,
     ) -> Result<(), Error> {
-        let TailSpan { timeline, start, end } = self.span;
-        let unreadable = || Error::Unreadable {
+        self.write(options, from, &vec![0; self.end().bytes_since(from) as usize], segment_bytes)
+    }
+
+    fn gap(&self, own_end: Lsn) -> Error {
+        let TailSpan { start, end, .. } = self.span;
+        Error::Unreadable {
             what: "the WAL that the tail continues",
-            value: format!("it ends at {from}, and the tail has {start} to {end}"),
-        };
-        let range = from.0.checked_sub(start.0).ok_or_else(unreadable)?..end.0 - start.0;
-        let wal = self.wal.get(range.start as usize..range.end as usize).ok_or_else(unreadable)?;
+            value: format!("it ends at {own_end}, and the tail has {start} to {end}"),
+        }
+    }
+
+    fn write(
+        &self,
+        options: &ServerOptions,
+        from: Lsn,
+        wal: &[u8],
+        segment_bytes: u64,
+    ) -> Result<(), Error> {
+        let TailSpan { timeline, start, .. } = self.span;
         // The server reads a later timeline's file instead, if that forked in this segment.
         let newest = timelines::newest(&options.data_dir)?;
         let files = (timeline.0..=newest.0).map(TimelineId);
@@ -153,7 +200,7 @@ impl Tail {
         let first_page = start.0 - start.0 % segment_bytes;
         let files: Vec<_> = files.filter(|path| timelines::has_content(path, first_page)).collect();
         if files.is_empty() {
-            return Err(unreadable());
+            return Err(self.gap(from));
         }
         for path in files {
             let write = |file: File| {
@@ -190,7 +237,7 @@ pub async fn stopped_tail(options: &ServerOptions) -> Result<Option<(Lsn, Tail)>
 /// Those of [`stopped_tail`] and [`Tail::place`].
 pub async fn absorb_tail(options: &ServerOptions) -> Result<(), Error> {
     if let Some((from, tail)) = stopped_tail(options).await? {
-        tail.place(options, from, controldata::read(options).await?.segment_bytes)?;
+        tail.place(options, from..tail.end(), controldata::read(options).await?.segment_bytes)?;
     }
-    remove(&path(options)).map(drop)
+    Tail::discard(options)
 }

@@ -88,6 +88,15 @@ mod tests {
     }
 
     #[test]
+    fn a_malformed_record_with_the_right_checksum_does_not_count() {
+        let (mut sample, boundary) = begun();
+        let (_, end) = sample.delete_database(7, 1);
+        sample.raw((10, 0), 7, &[0; 40]);
+        sample.filler(50);
+        assert_eq!(boundary.advance(&after(&sample, boundary)).to.at, end);
+    }
+
+    #[test]
     fn the_end_of_a_segment_is_left_to_the_wal_sender() {
         let (mut switched, boundary) = begun();
         let (_, end) = switched.filler(50);

@@ -22,6 +22,7 @@ mod effect;
 mod event;
 pub mod limits;
 mod origins;
+mod part_list;
 pub mod patch;
 mod reader;
 #[cfg(any(test, feature = "sample"))]

@@ -90,6 +90,7 @@ pub struct Reader {
     last: Option<u64>,
     record: Unfinished,
     decodes_effects: bool,
+    checks_parts: bool,
 }
 
 /// The record that is being read.
@@ -141,6 +142,7 @@ impl Reader {
             last: None,
             record: Unfinished::default(),
             decodes_effects: false,
+            checks_parts: false,
         }
     }
 
@@ -154,10 +156,14 @@ impl Reader {
         Self { at: from.0 - from.0 % WAL_PAGE_BYTES, ..Self::new(from, segment_bytes) }
     }
 
-    /// The same, but the first byte to push follows the record that begins at `previous`.
+    /// The same, but the first byte to push follows a record, and the records may be torn.
+    pub(crate) fn at_boundary(at: Lsn, segment_bytes: u64) -> Self {
+        Self { at: at.0, inherited: Some(0), checks_parts: true, ..Self::new(at, segment_bytes) }
+    }
+
+    /// The same, if that record begins at `previous`.
     pub(crate) fn after_record(previous: Lsn, end: Lsn, segment_bytes: u64) -> Self {
-        let last = Some(previous.0);
-        Self { at: end.0, inherited: Some(0), last, ..Self::new(end, segment_bytes) }
+        Self { last: Some(previous.0), ..Self::at_boundary(end, segment_bytes) }
     }
 
     /// The position of the next byte to push.
@@ -251,7 +257,8 @@ impl Reader {
         if !in_header {
             record.checksum = crc32c::crc32c_append(record.checksum, part);
         }
-        let in_list = self.decodes_effects && record.kept.len() < PARTS_BYTES_MAX;
+        let in_list =
+            (self.decodes_effects || self.checks_parts) && record.kept.len() < PARTS_BYTES_MAX;
         if in_header
             || in_list
             || (event::is_decoded(&record.kept) && record.kept.len() < RECORD_KEPT_MAX)
@@ -282,6 +289,9 @@ impl Reader {
         self.resume = self.at.next_multiple_of(unit);
         let (magic, segment_bytes) = (self.magic, self.segment_bytes);
         let raw = Raw { bytes: kept, length, at, magic, segment_bytes };
+        if self.checks_parts && !crate::part_list::is_well_formed(&raw) {
+            return invalid("a record with a malformed list of parts");
+        }
         let record = Record {
             at: Lsn(at),
             end: Lsn(self.resume),

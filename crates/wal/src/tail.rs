@@ -7,11 +7,13 @@
 //! A tail holds one run, from its first byte on. Behind it lie the remains of earlier runs, with
 //! users' rows in them. The ID of a run is random, so that nobody can write a row that continues one.
 
+use std::ops::ControlFlow;
+
 use quorate_core::limits::{TAIL_BYTES, TAIL_FRAME_HEADER};
 use quorate_core::overlap::TailSpan;
 use quorate_core::{Lsn, TimelineId};
 
-use crate::reader::field;
+use crate::reader::{Reader, field};
 
 const HEADER: usize = TAIL_FRAME_HEADER as usize;
 const CHECKSUM: usize = 4;
@@ -91,6 +93,16 @@ pub fn read(mut file: &[u8]) -> Option<(TailSpan, Vec<u8>)> {
         file = &file[frame.size()..];
     }
     Some((span, wal))
+}
+
+/// Where the records in a tail's WAL end. `None` if any of them is invalid.
+pub fn record_ends(start: Lsn, wal: &[u8], segment_bytes: u64) -> Option<Vec<Lsn>> {
+    let mut ends = Vec::new();
+    let read = Reader::at_boundary(start, segment_bytes).push(wal, &mut |record| {
+        ends.push(record.end);
+        ControlFlow::Continue(())
+    });
+    read.is_ok().then_some(ends)
 }
 
 #[cfg(test)]

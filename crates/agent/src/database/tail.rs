@@ -4,16 +4,14 @@ use std::io;
 use std::sync::Arc;
 
 use quorate_core::report::Report;
-use quorate_core::{Lsn, Term, TimelineId};
-use quorate_link::clock;
+use quorate_core::{Lsn, TimelineId};
 use quorate_postgres::{Error, ServerOptions, Tail, TailWriter};
 use quorate_replication::{Stored, TailStore};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::sync::OwnedMutexGuard;
 
-use super::{Database, WalFiles};
-use crate::shared::limits::{FREEZE_WAIT, POSITION_POLL, PROMOTE_WAIT};
+use super::WalFiles;
 
 /// The tail, while nobody else may read or write it.
 pub(crate) struct OpenTail {
@@ -50,7 +48,7 @@ impl WalFiles {
         Ok(Report { lsn, ..own })
     }
 
-    async fn tail_after(&self, own: &Report) -> Result<Option<Tail>, Error> {
+    pub(super) async fn tail_after(&self, own: &Report) -> Result<Option<Tail>, Error> {
         #[cfg(feature = "sabotage")]
         if crate::shared::sabotage::is("tail") {
             return Ok(None);
@@ -58,6 +56,11 @@ impl WalFiles {
         let _turn = self.tail_turn.lock().await;
         let own = own.clone();
         self.with_files(move |options| Tail::read(options, &own)).await
+    }
+
+    pub(super) async fn discard_tail(&self) -> Result<(), Error> {
+        let _turn = self.tail_turn.lock().await;
+        self.with_files(Tail::discard).await
     }
 
     /// The seam with a node whose WAL is part of this history up to `end`. `None` in a cluster that
@@ -102,50 +105,12 @@ impl WalFiles {
         self.with_files(read).await.ok()?
     }
 
-    async fn with_files<T: Send + 'static>(
+    pub(super) async fn with_files<T: Send + 'static>(
         &self,
         work: impl FnOnce(&ServerOptions) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
         let options = Arc::clone(&self.options);
         let done = tokio::task::spawn_blocking(move || work(&options)).await;
         done.map_err(|error| Error::NotRunning(error.to_string()))?
-    }
-}
-
-impl Database {
-    /// Lets the running server replay its tail, before its promotion.
-    ///
-    /// A promotion reads `pg_wal` once more in most cases. But if it did not, a new timeline would begin
-    /// without acknowledged commits.
-    pub(crate) async fn replay_tail(&self, term: Term) -> Result<(), Error> {
-        if !Tail::exists(&self.options) {
-            return Ok(());
-        }
-        let Some(tail) = self.wal.tail_after(&self.frozen_end(term).await?).await? else {
-            return Ok(());
-        };
-        // The server may have the beginning of a record that is torn in the tail.
-        let from = self.whole_end().await?;
-        let (end, deadline) = (tail.end(), clock::now() + PROMOTE_WAIT);
-        let bytes = self.wal.wal_segment_bytes().await?;
-        self.wal.with_files(move |options| tail.place(options, from, bytes)).await?;
-        loop {
-            let probe = self.admin.probe().await?;
-            if probe.replayed >= Some(end) {
-                tracing::info!(%from, %end, "replayed the WAL that only the tail had");
-                return Ok(());
-            }
-            if clock::now() > deadline {
-                return Err(Error::Timeout { what: "replaying the tail", after: PROMOTE_WAIT });
-            }
-            if probe.is_paused() {
-                self.admin.pause_replay(false).await?;
-            }
-            // While it waits for its walreceiver, PostgreSQL does not look at its files.
-            if probe.is_exhausted() {
-                self.admin.terminate_walreceiver(FREEZE_WAIT).await?;
-            }
-            tokio::time::sleep(POSITION_POLL).await;
-        }
     }
 }

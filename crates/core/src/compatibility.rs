@@ -30,7 +30,7 @@ use crate::tables::TablesChange;
 use crate::upgrade::Upgrade;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 24;
+pub const FORMAT: u32 = 25;
 
 /// The first format whose pools can close a connection whose work is lost.
 pub const LOST_WORK_FORMAT: u32 = 21;
@@ -296,7 +296,7 @@ pub const FEATURES: &[Feature] = &[
         name: "`overlap_flush` in the cluster document",
         is_used: |change| match change {
             Change::Adopt { state } if state.has_overlapped => true,
-            change => documents(change).iter().any(|d| d.overlap_flush),
+            change => documents(change).iter().any(|d| d.overlap_flush.is_some()),
         },
     },
     Feature {
@@ -416,6 +416,11 @@ pub const FEATURES: &[Feature] = &[
         format: 24,
         name: "`name` in the cluster document",
         is_used: |change| documents(change).iter().any(|d| d.name.is_some()),
+    },
+    Feature {
+        format: 25,
+        name: "`defaults.overlap_flush` in the cluster document",
+        is_used: |change| documents(change).iter().any(|d| d.defaults.overlap_flush),
     },
 ];
 

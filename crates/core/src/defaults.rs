@@ -42,6 +42,9 @@ pub struct Defaults {
     /// `replay_budget_ms`, unless the document sets that. Changes live.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replay_budget_ms: Option<u64>,
+    /// `overlap_flush`, unless the document sets that. Changes live.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub overlap_flush: bool,
 }
 
 impl Defaults {
@@ -53,6 +56,7 @@ impl Defaults {
             max_worker_processes: host.map(|it| it.workers()),
             backup_at: Some(BACKUP_AT.to_owned()),
             replay_budget_ms: Some(crate::replay::BUDGET_MS),
+            overlap_flush: true,
         }
     }
 
@@ -120,6 +124,11 @@ impl Document {
     pub fn replay_budget(&self) -> Option<Duration> {
         let ms = self.replay_budget_ms.or(self.defaults.replay_budget_ms);
         ms.filter(|ms| *ms > 0).map(Duration::from_millis)
+    }
+
+    /// `overlap_flush`, or its default.
+    pub fn wants_overlap(&self) -> bool {
+        self.overlap_flush.unwrap_or(self.defaults.overlap_flush)
     }
 
     /// The section `backup`, with the default schedule if an archive has no other.
@@ -190,6 +199,13 @@ mod tests {
         assert_eq!(new("").replay_budget(), Some(Duration::from_secs(3)));
         assert_eq!(new("replay_budget_ms = 0").replay_budget(), None);
         assert_eq!(new("replay_budget_ms = 500\nclone_max_rate_mb = 0").validate().len(), 2);
+    }
+
+    #[test]
+    fn only_a_new_cluster_overlaps_its_flushes_and_can_stop_that() {
+        assert!(!Document::default().overlaps());
+        assert!(new("").overlaps());
+        assert!(!new("overlap_flush = false").overlaps());
     }
 
     #[test]

@@ -297,9 +297,10 @@ pub struct Document {
     /// longer.
     pub strict_reads: bool,
     /// Whether standbys store a commit while the writer still flushes it, so that it waits for one
-    /// flush instead of two. Changes live.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub overlap_flush: bool,
+    /// flush instead of two. The writer does that only while it measures shorter waits. Default:
+    /// `defaults.overlap_flush`. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub overlap_flush: Option<bool>,
     /// Milliseconds without a heartbeat after which a node counts as lost. Below 1000, heartbeats
     /// become more frequent and the writer's lease shorter. Changes live.
     pub suspect_after_ms: u64,
@@ -376,7 +377,7 @@ impl Default for Document {
             semi_sync_timeout_ms: 10_000,
             max_lag_on_failover: 1024 * 1024,
             strict_reads: false,
-            overlap_flush: false,
+            overlap_flush: None,
             suspect_after_ms: 1000,
             failback_after_ms: None,
             replay_budget_ms: None,
@@ -452,7 +453,7 @@ impl Document {
                 || name.eq_ignore_ascii_case("debug_io_direct")
                     && value.split(',').any(|kind| kind.trim() == "wal")
         };
-        self.overlap_flush
+        self.wants_overlap()
             && self.timing != Timing::Async
             && self.level != Level::Applied
             && !self.postgresql.iter().any(writes_through)

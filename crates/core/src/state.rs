@@ -580,7 +580,7 @@ impl State {
             at,
             document: document.clone().into(),
         });
-        self.has_overlapped = document.overlap_flush;
+        self.has_overlapped = document.wants_overlap();
         let cohort = [name].into();
         let rule = Rule { generation: 1, cohort, policy: Policy::Copies(1) };
         self.authority = Authority {

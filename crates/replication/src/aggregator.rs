@@ -121,6 +121,8 @@ pub struct Aggregator {
     is_withheld: AtomicBool,
     /// Ends the pauses of the standbys' streams.
     needed: Notify,
+    /// Wakes the reader of early WAL.
+    early_wanted: Notify,
     /// The moment until which somebody may wait for replay on the standbys.
     hurried: AtomicU64,
     /// Milliseconds between two positions that PostgreSQL learns.
@@ -166,6 +168,7 @@ impl Default for Aggregator {
             released,
             is_withheld: false.into(),
             needed: Notify::new(),
+            early_wanted: Notify::new(),
             hurried: AtomicU64::new(0),
             commit_delay_ms: AtomicU64::new(0),
             handover: crate::Handover::default(),
@@ -345,6 +348,9 @@ impl Aggregator {
             inner.held[i] = inner.held[i].max(inner.safe(level));
         }
         let [write, flush, apply] = if inner.open { inner.held } else { [None; 3] };
+        if let Some(early) = inner.early.as_mut().filter(|it| it.trials.is_timing()) {
+            early.trials.released(flush.unwrap_or_default(), self.now());
+        }
         let quorum = Quorum { term: inner.term, open: inner.open, write, flush, apply };
         self.released.send_if_modified(|now| std::mem::replace(now, quorum) != quorum);
     }

@@ -18,7 +18,6 @@ use rustix::io::{Errno, ReadWriteFlags};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::headroom::Headroom;
 use crate::{Aggregator, limits};
 
 /// Opens the segment of the writer's timeline that has the byte at a position. It may block.
@@ -54,32 +53,33 @@ impl EarlyReader {
     /// # Errors
     /// If the directory cannot be watched, or a segment cannot be read.
     pub async fn run(&self) -> io::Result<()> {
+        // One for the term, because closing it would block this thread for milliseconds.
+        let writes = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
+        #[expect(deprecated, reason = "sound for an `OwnedFd`, which keeps its descriptor open")]
+        let writes = AsyncFd::with_interest(writes, Interest::READABLE)?;
         let mut is_first = true;
         loop {
-            self.read_while_it_pays().await?;
+            let watch = inotify::add_watch(&writes, &self.dir, WatchFlags::MODIFY)?;
+            self.read_while_wanted(&writes).await?;
+            inotify::remove_watch(&writes, watch)?;
             if self.aggregator.delivered(self.term).is_none() {
                 return Ok(());
             }
             if std::mem::take(&mut is_first) {
                 tracing::info!(
-                    "the overlapped flush steps aside while this host's processors are saturated; \
+                    "the overlapped flush steps aside while it does not shorten the commits' wait; \
                      only this first time is logged"
                 );
             }
-            Headroom::regained().await;
+            self.aggregator.until_early_wal_is_wanted(self.term).await;
         }
     }
 
-    async fn read_while_it_pays(&self) -> io::Result<()> {
-        let mut headroom = Headroom::new();
-        let writes = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
-        inotify::add_watch(&writes, &self.dir, WatchFlags::MODIFY)?;
-        #[expect(deprecated, reason = "sound for an `OwnedFd`, which keeps its descriptor open")]
-        let writes = AsyncFd::with_interest(writes, Interest::READABLE)?;
+    async fn read_while_wanted(&self, writes: &AsyncFd<OwnedFd>) -> io::Result<()> {
         let mut buffer = vec![0; UNCHECKED_WAL_MAX as usize];
         let mut present: Option<Segment> = None;
-        loop {
-            written(&writes, &mut buffer).await?;
+        while self.aggregator.wants_early_wal(self.term) {
+            written(writes, &mut buffer).await?;
             let Some(delivered) = self.aggregator.delivered(self.term) else { return Ok(()) };
             let last = Lsn(delivered.0.saturating_sub(1).max(self.fork.0));
             let begin = last.0 - last.0 % self.segment_bytes;
@@ -91,13 +91,9 @@ impl EarlyReader {
                     Segment { file, begin, sent: None }
                 }
             };
-            let segment = present.insert(segment);
-            let before = segment.sent.map(|sent| sent.at);
-            self.send(segment, &mut buffer)?;
-            if segment.sent.map(|sent| sent.at) > before && headroom.is_used_up() {
-                return Ok(());
-            }
+            self.send(present.insert(segment), &mut buffer)?;
         }
+        Ok(())
     }
 
     /// Offers the whole records after those that were sent.

@@ -31,7 +31,6 @@ mod early_reader;
 pub mod error;
 mod feedback;
 pub mod gate;
-mod headroom;
 mod journal;
 mod last_wal;
 pub mod limits;
@@ -45,6 +44,7 @@ pub mod sabotage;
 pub mod serve;
 pub mod stream;
 mod tail_link;
+mod trials;
 pub mod virtual_standby;
 
 pub use aggregator::{

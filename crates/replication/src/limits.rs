@@ -77,17 +77,19 @@ pub const EARLY_READ_FIRST: usize = 16 * 1024;
 pub const EARLY_READS_MAX: usize = 4;
 /// Most flushed WAL that the reader of early WAL sends to catch up. It skips more than that.
 pub const EARLY_BEHIND_MAX: u64 = 128 * 1024;
-/// The time over which the host's idle share is measured. The kernel counts it in hundredths of a
-/// second.
-pub const HEADROOM_LOOK: Duration = Duration::from_millis(200);
-/// A measurement also lasts for so many writes to the WAL, because a short burst is no load.
-pub const HEADROOM_WRITES: u32 = 64;
-/// The overlapped flush steps aside if the host is busy for so many per cent of its time.
-pub const OVERLAP_ASIDE_FROM: u64 = 88;
-/// It returns below this share, which leaves room for its own work.
-pub const OVERLAP_BACK_UNDER: u64 = 78;
-/// With fewer writes to the WAL in a second, it costs too little to step aside.
-pub const OVERLAP_WRITES_MIN: f64 = 50.0;
+/// Flushes in a row that a trial makes with the overlap, or without.
+pub const SLICE_FLUSHES: u32 = 32;
+/// The first of them are not timed: a new run of early WAL counts only once the stream has reached it.
+pub const SLICE_SETTLES: u32 = 4;
+/// Flushes of a trial.
+pub const TRIAL_FLUSHES: u32 = 8 * SLICE_FLUSHES;
+/// Fewest waits of each side from which a trial judges.
+pub const TRIAL_WAITS_MIN: usize = 16;
+/// Flushes for which its verdict holds.
+pub const VERDICT_FLUSHES: u32 = 16 * TRIAL_FLUSHES;
+/// The overlap must shorten the wait to so many per cent, because it also takes processor time from
+/// statements.
+pub const OVERLAP_WAIT_PERCENT: u32 = 85;
 /// How long WAL for a standby's PostgreSQL gathers while commits need only its tail.
 pub const STREAM_PAUSE: Duration = Duration::from_millis(10);
 /// No pause follows this much WAL: a longer batch would gain nothing.

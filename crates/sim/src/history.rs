@@ -92,7 +92,7 @@ impl Recipe {
         };
         let copies = random.between(2, u64::from(shape.data).min(3)) as u8;
         let strict_reads = random.chance(300);
-        let overlap_flush = seed % 4 == 2;
+        let overlap_flush = (seed % 4 == 2).then_some(true);
         let document = Document {
             timing,
             copies,

@@ -9,9 +9,9 @@ const SLOW_FLUSH_MS: u64 = 1;
 
 /// What to do if the setting is off and would work, and all disks of the cohort are slow.
 pub(super) fn suggestion(facts: &Facts<'_>) -> Option<String> {
-    let would_work = Document { overlap_flush: true, ..facts.document.clone() }.overlaps();
+    let would_work = Document { overlap_flush: Some(true), ..facts.document.clone() }.overlaps();
     let cohort = facts.status.authority.cohort();
-    if facts.document.overlap_flush || !would_work || cohort.len() < 2 {
+    if facts.document.wants_overlap() || !would_work || cohort.len() < 2 {
         return None;
     }
     let members = data(facts).filter(|(name, _)| cohort.contains(name));

@@ -465,7 +465,7 @@ fn the_overlapped_flush_is_suggested_where_all_disks_are_slow() {
     assert!(suggests(careful(), slow));
     assert!(!suggests(careful(), [Some(2), Some(0), Some(2)]));
     assert!(!suggests(careful(), [Some(2), None, Some(2)]));
-    assert!(!suggests(Document { overlap_flush: true, ..careful() }, slow));
+    assert!(!suggests(Document { overlap_flush: Some(true), ..careful() }, slow));
     assert!(!suggests(Document { level: Level::Applied, ..careful() }, slow));
 }
 

@@ -37,7 +37,7 @@ impl State {
             check_replicated(self, Operation::BecomeRegion, database, false)?;
         }
         self.override_settings(document)?;
-        self.has_overlapped |= document.overlap_flush;
+        self.has_overlapped |= document.wants_overlap();
         let version = expect + 1;
         self.documents.push_back(DocumentVersion {
             version,

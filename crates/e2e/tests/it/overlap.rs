@@ -14,7 +14,7 @@ use crate::common::{flows, patient, settle};
 use crate::upgrade::install;
 
 const ON: &str = "overlap_flush = true";
-const LINKED: &str = "a standby stores commits while this writer flushes them";
+pub(crate) const LINKED: &str = "a standby stores commits while this writer flushes them";
 const DIFFERS: &str = "early WAL differs from the flushed WAL";
 const REPLAYED: &str = "replayed the WAL that only the tail had";
 const ROWS: usize = 30;
@@ -270,32 +270,52 @@ fn a_node_with_other_bytes_than_the_new_writer_is_copied_again() -> Result<()> {
     Ok(())
 }
 
+/// Both tails have acknowledged commits, and then a record that PostgreSQL cannot replay.
 #[test]
-#[ignore = "long, alone"]
-fn the_overlap_steps_aside_on_a_saturated_host_and_returns() -> Result<()> {
-    let mut it = Overlapped::start(Cluster::of(3).without_cables())?;
-    let writer = it.cluster.node(&it.writer)?;
-    let deadline = Instant::now() + limits::RECOVER;
-    let is_aside = || writer.log().contains("the overlapped flush steps aside");
-    let goes_on = || Instant::now() < deadline && !is_aside();
-    std::thread::scope(|scope| {
-        for _ in 0..std::thread::available_parallelism()?.get() {
-            scope.spawn(|| while goes_on() {});
-        }
-        while goes_on() {
-            it.session.simple(&insert(0, ""))?.ok()?;
-        }
-        anyhow::Ok(())
-    })?;
-    ensure!(is_aside(), "the overlap went on");
+#[ignore = "long, sabotage"]
+fn a_torn_record_that_ends_the_server_needs_no_operator() -> Result<()> {
+    let mut it = Overlapped::start(sabotaged("tear,in-offset")?)?;
+    let walreceivers = it.commit_into_tails()?;
+    it.session.send_bytes(&framed(b'Q', &text(&insert(ROWS + 1, UNNOTICED))))?;
+    it.wait_logged(&it.writer, DIFFERS)?;
+    let new = it.lose_writer(&walreceivers)?;
+    ensure!(it.rows_on(&new)? == ROWS, "{} rows of {ROWS}", it.rows_on(&new)?);
+    for standby in it.cluster.others(&it.writer) {
+        let log = it.cluster.node(&standby)?.log();
+        ensure!(log.contains("gave up the rest of the tail"), "{standby} had no attempt");
+    }
+    it.cluster.restart(&it.writer)?;
+    it.cluster.wait_healthy()?;
+    check::copies_equal(&it.cluster)
+}
+
+#[test]
+#[ignore = "long"]
+fn the_overlap_steps_aside_where_it_saves_nothing_and_returns() -> Result<()> {
+    /// More flushes than a trial has, and than lie between two trials.
+    const TRIAL: usize = 300;
+    const VERDICT: usize = 4200;
+    let scenario = Scenario::new("the lines are slow, and flushes take no time");
+    let flushes = Flushes::wrap(&postgres::bin_dir()?)?;
+    let mut it = Overlapped::start(with_flushes(&flushes))?;
     let standby = it.cluster.node(&it.cluster.others(&it.writer)[0])?;
     let tail = standby.data_dir().join("pg_wal/quorate-tail");
-    let deadline = Instant::now() + limits::RECOVER;
-    while !String::from_utf8_lossy(&std::fs::read(&tail)?).contains("early again") {
-        ensure!(Instant::now() < deadline, "the overlap did not return");
-        std::thread::sleep(Duration::from_secs(1));
-        it.session.simple("INSERT INTO t VALUES (0, 'early again')")?.ok()?;
-    }
+    // Whether the last of so many rows are in the tail. They are more than a trial overlaps in a row.
+    let overlaps_after = |session: &mut Session, rows: usize, word: &str| -> Result<bool> {
+        for row in (0..rows).rev() {
+            let bytes = if row < 100 { word } else { "" };
+            session.simple(&format!("INSERT INTO t VALUES (0, '{bytes}')"))?.ok()?;
+        }
+        Ok(String::from_utf8_lossy(&std::fs::read(&tail)?).matches(word).count() > 80)
+    };
+    it.cluster.slow(&it.writer, Duration::from_millis(15));
+    ensure!(!overlaps_after(&mut it.session, 2 * TRIAL, "needless")?, "the overlap went on");
+    it.wait_logged(&it.writer, "the overlapped flush steps aside")?;
+    scenario.step("the lines are quick, and flushes are slow");
+    it.cluster.heal();
+    overlaps_after(&mut it.session, VERDICT - 2 * TRIAL, "meanwhile")?;
+    flushes.set_delay(Duration::from_millis(10))?;
+    ensure!(overlaps_after(&mut it.session, 3 * TRIAL, "again")?, "the overlap did not return");
     check::copies_equal(&it.cluster)
 }
 
@@ -307,7 +327,7 @@ fn records_that_postgresql_tears_never_reach_a_standby() -> Result<()> {
     const CLIENTS: usize = 16;
     let scenario =
         Scenario::new("clients write records whose checksums also fit their torn versions");
-    let it = Overlapped::start(sabotaged("headroom")?.without_cables())?;
+    let it = Overlapped::start(sabotaged("trials")?.without_cables())?;
     let (gateway, login) = (it.cluster.node(&it.writer)?.gateway(), it.cluster.login());
     let payload = format!("decode(repeat('{UNNOTICED}' || repeat('00', 27), 16), 'hex')");
     let tearable =

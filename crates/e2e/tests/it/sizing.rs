@@ -41,6 +41,10 @@ fn a_new_cluster_is_sized_and_its_restores_are_not() -> Result<()> {
     ensure!(check_origins(&cluster)? >= 11);
     let writer = cluster.node("n1")?.socket_dir();
     ensure!(local::one(&writer, "SHOW work_mem")? == "17MB");
+    let node = cluster.node("n1")?;
+    cluster.wait_until(limits::RECOVER, "flushes overlap", || {
+        node.log().find(crate::overlap::LINKED)
+    })?;
 
     let (_, past) = restore(&cluster, "n2", "past", &[])?;
     let source = "SELECT source FROM pg_settings WHERE name = 'effective_cache_size'";

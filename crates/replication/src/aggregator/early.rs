@@ -12,12 +12,14 @@ use quorate_wal::tail::Frame;
 use tokio::sync::Notify;
 
 use super::{Aggregator, Inner};
+use crate::trials::{Trials, Verdict};
 use crate::{Stored, limits};
 
 /// The early WAL of a term. It stays until the term ends, because tails do.
 #[derive(Debug)]
 pub(super) struct Early {
     pub(super) overlap: Overlap,
+    pub(super) trials: Trials,
     timeline: TimelineId,
     outboxes: BTreeMap<NodeId, Outbox>,
     /// The position at which a wrong tail holds commits back, and since when.
@@ -54,8 +56,8 @@ impl Aggregator {
             for (node, link) in &inner.links {
                 overlap.flushed(*node, link.positions.unwrap_or_default().flush);
             }
-            let outboxes = BTreeMap::new();
-            inner.early = Some(Early { overlap, timeline, outboxes, obstructed: None });
+            let (trials, outboxes) = (Trials::new(), BTreeMap::new());
+            inner.early = Some(Early { overlap, trials, timeline, outboxes, obstructed: None });
         }
         true
     }
@@ -65,14 +67,34 @@ impl Aggregator {
         Some(self.lock().early_of(term)?.overlap.delivered())
     }
 
-    /// Sends whole records to the standbys. Returns false if they must be read again, see
-    /// [`Overlap::offer`].
+    /// Whether the overlap pays in this term, or is on trial.
+    pub(crate) fn wants_early_wal(&self, term: Term) -> bool {
+        self.lock().early_of(term).is_some_and(|early| early.trials.reads())
+    }
+
+    /// Waits for that.
+    pub(crate) async fn until_early_wal_is_wanted(&self, term: Term) {
+        while !self.wants_early_wal(term) {
+            self.early_wanted.notified().await;
+        }
+    }
+
+    /// Sends whole records to the standbys, unless a trial only times them. Returns false if they must
+    /// be read again, see [`Overlap::offer`].
     pub fn offer(&self, term: Term, seen: Lsn, start: Lsn, wal: &[u8]) -> bool {
         #[cfg(feature = "sabotage")]
         let wal = &crate::sabotage::tear(wal)[..];
         let mut inner = self.lock();
         let Some(early) = inner.early_of(term) else { return false };
-        let Some(takers) = early.overlap.offer(seen, start, wal) else { return false };
+        let takers = match early.trials.overlaps() {
+            true => early.overlap.offer(seen, start, wal),
+            false => Some(Vec::new()),
+        };
+        let Some(takers) = takers else { return false };
+        let end = Lsn(start.0 + wal.len() as u64);
+        if Some(end) > self.quorum().flush {
+            early.trials.written(end, self.now());
+        }
         for (node, run) in takers {
             let Some(outbox) = early.outboxes.get_mut(&node) else { continue };
             if std::mem::replace(&mut outbox.run, run) != run {
@@ -93,7 +115,11 @@ impl Aggregator {
         self.raise_own(&mut inner, Lsn(start.0 + wal.len() as u64));
         self.release(&mut inner);
         self.end_pauses(&inner);
+        let verdict = inner.early.as_mut().and_then(|early| self.count_flush(&mut early.trials));
         drop(inner);
+        if let Some(verdict @ Verdict { with, without }) = verdict {
+            tracing::debug!(?with, ?without, pays = verdict.pays(), "tried the overlapped flush");
+        }
         if let Some(at) = wrong {
             tracing::info!(
                 %at,
@@ -101,6 +127,19 @@ impl Aggregator {
                  PostgreSQL has the right bytes"
             );
         }
+    }
+
+    fn count_flush(&self, trials: &mut Trials) -> Option<Verdict> {
+        #[cfg(feature = "sabotage")]
+        if crate::sabotage::skips_trials() {
+            return None;
+        }
+        let was_reading = trials.reads();
+        let verdict = trials.flushed();
+        if trials.reads() && !was_reading {
+            self.early_wanted.notify_one();
+        }
+        verdict
     }
 
     /// The standby whose wrong tail holds commits back, and for how long this caller has seen no
@@ -147,6 +186,9 @@ impl Aggregator {
         let early = inner.early_of(term)?;
         early.unlink(node);
         early.overlap.link(node, true);
+        // The last verdict did not know this standby.
+        early.trials = Trials::new();
+        self.early_wanted.notify_one();
         let (salt, filled) = (RandomState::new().hash_one(node), Arc::new(Notify::new()));
         let outbox = Outbox { salt, run: 0, frames: Vec::new(), filled: Arc::clone(&filled) };
         early.outboxes.insert(node, outbox);

@@ -68,6 +68,7 @@ fn with_defaults(document: &Document) -> Value {
     tree["disk"] = json!(document.disk);
     tree["archive"] = json!(document.archive);
     tree["backup"] = json!(document.backup);
+    tree["overlap_flush"] = json!(document.wants_overlap());
     tree["replay_budget_ms"] =
         json!(document.replay_budget_ms.or(document.defaults.replay_budget_ms));
     for tier::Setting { section, key, of, .. } in tier::settings() {

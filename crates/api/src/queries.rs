@@ -195,6 +195,7 @@ pub struct Statement {
 
 /// A transaction that has not ended. Unknown texts are empty.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "TransactionInProgress")]
 pub struct OpenTransaction {
     /// The node that runs it.
     pub node: NodeId,

@@ -1,10 +1,12 @@
 //! Commands that build a program and pass their arguments on to it.
 
-use anyhow::Result;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
 
 use crate::setup::{
-    build, dynamodb_programs, fault_programs, haproxy, install, on_path, pgbouncer, postgis,
-    postgresql, root, run, target,
+    build, command, dynamodb_programs, fault_programs, haproxy, install_missing, patroni,
+    pgbouncer, postgis, postgresql, root, run, target,
 };
 use crate::{attack_drivers, drivers};
 
@@ -42,39 +44,60 @@ pub fn sim(args: &[String]) -> Result<()> {
 
 /// `cargo xtask bench`.
 pub fn bench(args: &[String]) -> Result<()> {
-    postgresql()?;
-    let given = args.iter().any(|arg| arg == "--pgbouncer" || arg.starts_with("--pgbouncer="));
-    let has_peer = |bench: &String| ["gateway", "reads", "stack"].contains(&bench.as_str());
-    if args.first().is_some_and(has_peer) && !given {
-        pgbouncer()?;
+    let status = Bench::prepare(args)?.command().status()?;
+    ensure!(status.success(), "the benchmark ended with {status}");
+    Ok(())
+}
+
+/// A benchmark whose peers are installed.
+pub struct Bench {
+    args: Vec<String>,
+    patroni: Option<String>,
+}
+
+impl Bench {
+    /// Installs what the benchmark with these arguments needs.
+    pub fn prepare(args: &[String]) -> Result<Self> {
+        postgresql()?;
+        let is = |names: &[&str]| args.first().is_some_and(|name| names.contains(&name.as_str()));
+        let has = |option| args.iter().any(|arg| arg.split('=').next() == Some(option));
+        if is(&["gateway", "reads", "stack"]) && !has("--pgbouncer") {
+            pgbouncer()?;
+        }
+        if is(&["gateway", "reads", "stack", "size"]) || has("--cases") {
+            postgis()?;
+        }
+        if is(&["stack"]) || has("--patroni") {
+            haproxy()?;
+        }
+        if is(&["failover", "suspicion", "distance", "stack"]) {
+            fault_programs()?;
+        }
+        if is(&["stack"]) || has("--cases") {
+            install_missing("iptables")?;
+        }
+        if is(&["backup"]) {
+            install_missing("pgbackrest")?;
+        }
+        let patroni = has("--patroni").then(patroni).transpose()?;
+        let mut more = Vec::new();
+        if is(&["tables"]) {
+            more.push(format!("--dynalite={}/node_modules/.bin/dynalite", dynamodb_programs()?));
+        }
+        if is(&["continuity"]) {
+            let requirements = root()?.join("crates/e2e/drivers/django/requirements.txt");
+            let program = drivers::python(&requirements, &target()?.join("drivers/django"))?;
+            more.push(format!("--python={}", program.display()));
+        }
+        Ok(Self { args: [args, &more].concat(), patroni })
     }
-    if args.first().is_some_and(|bench| has_peer(bench) || bench == "size") {
-        postgis()?;
+
+    /// The command that builds and runs it.
+    pub fn command(&self) -> Command {
+        let words: Vec<_> = BENCH.into_iter().chain(self.args.iter().map(String::as_str)).collect();
+        let patroni = self.patroni.as_deref().map(|program| ("QUORATE_TEST_PATRONI", program));
+        command(&words, patroni.as_slice())
     }
-    if args.first().is_some_and(|bench| bench == "stack") {
-        haproxy()?;
-    }
-    if args.first().is_some_and(|it| ["failover", "suspicion", "distance"].contains(&it.as_str())) {
-        fault_programs()?;
-    }
-    if args.first().is_some_and(|bench| bench == "backup") && !on_path("pgbackrest") {
-        install(&["pgbackrest"])?;
-    }
-    let mut words = BENCH.to_vec();
-    words.extend(args.iter().map(String::as_str));
-    let dynalite;
-    if args.first().is_some_and(|bench| bench == "tables") {
-        dynalite = format!("--dynalite={}/node_modules/.bin/dynalite", dynamodb_programs()?);
-        words.push(&dynalite);
-    }
-    let python;
-    if args.first().is_some_and(|bench| bench == "continuity") {
-        let requirements = root()?.join("crates/e2e/drivers/django/requirements.txt");
-        let program = drivers::python(&requirements, &target()?.join("drivers/django"))?;
-        python = format!("--python={}", program.display());
-        words.push(&python);
-    }
-    run(&words, &[])
 }
 
 /// `cargo xtask attack`. Builds a release, unless `QUORATE_BIN` names another program.

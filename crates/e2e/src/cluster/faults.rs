@@ -99,12 +99,18 @@ impl Cluster {
         node.end_host()
     }
 
-    /// Starts a node's process (again). A lost host comes back with its network.
-    pub fn restart(&mut self, name: &str) -> Result<()> {
+    /// Gives a lost host its network back, but starts nothing on it.
+    pub fn reconnect_host(&mut self, name: &str) -> Result<()> {
         if self.gone.remove(name) {
             self.mend_host(name);
             self.reconnect_namespace(name)?;
         }
+        Ok(())
+    }
+
+    /// Starts a node's process (again). A lost host comes back with its network.
+    pub fn restart(&mut self, name: &str) -> Result<()> {
+        self.reconnect_host(name)?;
         let binary = self.binary.within(self.node(name)?.namespace.as_ref());
         let node = self.node_mut(name)?;
         anyhow::ensure!(node.child.is_none(), "{name} runs already");

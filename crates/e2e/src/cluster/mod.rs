@@ -298,6 +298,11 @@ impl Node {
         self.child.as_ref().map(Pid::from_child)
     }
 
+    /// Its log file.
+    pub fn log_file(&self) -> &Path {
+        &self.log
+    }
+
     /// The content of its log file so far.
     pub fn log(&self) -> String {
         let bytes = std::fs::read(&self.log).unwrap_or_default();

@@ -42,6 +42,17 @@ pub(super) fn create(cluster: &Path, name: &str, number: u8) -> Result<Namespace
 }
 
 impl Node {
+    /// A program on its host: in its namespace, if it has one, and in its directory.
+    pub fn command(&self, program: &str) -> Command {
+        let mut command = Command::new(program);
+        if let Some(namespace) = &self.namespace {
+            command = Command::new("nsenter");
+            command.arg(format!("--net={}", namespace.file.display())).arg(program);
+        }
+        command.current_dir(&self.dir);
+        command
+    }
+
     /// Removes its namespace, whose link and file would be in the way of the next cluster.
     pub(super) fn remove_namespace(&self) {
         let Some(namespace) = &self.namespace else { return };

@@ -20,7 +20,7 @@ use quorate_e2e::workload::{Options as Load, Workload};
 use quorate_e2e::{Builder, Cluster, check, limits, sandbox};
 
 use crate::table::{markdown, median, seconds};
-use crate::{Build, demo, load, under_load};
+use crate::{Build, under_load};
 
 /// Unlike `/tmp`, this directory is never in memory. A promotion waits for several flushes.
 const ON_DISK: &str = "/var/tmp";
@@ -30,21 +30,19 @@ const ON_DISK: &str = "/var/tmp";
 pub(crate) struct Options {
     #[command(flatten)]
     build: Build,
-    /// Repetitions of each fault.
-    #[arg(long, default_value_t = 10)]
-    runs: usize,
-    /// Only this fault, and nothing else.
+    /// Repetitions of each fault or case. Default: 10, or with --cases 1.
+    #[arg(long)]
+    runs: Option<usize>,
+    /// Only this fault.
     #[arg(long)]
     only: Option<String>,
-    /// Minutes of full processor load, during which no failover may happen.
-    #[arg(long, default_value_t = 10)]
-    load_minutes: u64,
     #[command(flatten)]
     under_load: under_load::Options,
 }
 
 struct Fault {
     name: &'static str,
+    what: &'static str,
     /// The median and the worst pause to stay below, in milliseconds.
     target: (u64, u64),
     hurt: fn(&mut Cluster, &str) -> Result<()>,
@@ -54,42 +52,49 @@ struct Fault {
 const FAULTS: [Fault; 7] = [
     Fault {
         name: "postmaster-killed",
+        what: "the writer's PostgreSQL dies",
         target: (600, 1500),
         hurt: |cluster, writer| cluster.kill_postmaster(writer),
         mend: |_, _| Ok(()),
     },
     Fault {
         name: "quorate-killed",
+        what: "the writer's Quorate dies",
         target: (600, 1500),
         hurt: |cluster, writer| cluster.kill_quorate(writer),
         mend: |cluster, writer| cluster.restart(writer),
     },
     Fault {
         name: "host-gone",
+        what: "the writer's host goes silent",
         target: (2200, 3500),
         hurt: |cluster, writer| cluster.host_gone(writer),
         mend: |cluster, writer| cluster.restart(writer),
     },
     Fault {
         name: "partition",
+        what: "the network cuts off the writer",
         target: (2200, 3500),
         hurt: |cluster, writer| cluster.stop_routing(writer),
         mend: |cluster, _| cluster.pass_packets(),
     },
     Fault {
         name: "postgres-stopped",
+        what: "the writer's PostgreSQL hangs",
         target: (4000, 4000),
         hurt: |cluster, writer| cluster.stop_postgres(writer),
         mend: |cluster, writer| cluster.cont_postgres(writer),
     },
     Fault {
         name: "disk-stall",
+        what: "the writer's disk probe (a test write) hangs",
         target: (6000, 6000),
         hurt: |cluster, writer| cluster.stall_disk(writer),
         mend: |cluster, writer| cluster.release_disk(writer),
     },
     Fault {
         name: "switchover",
+        what: "switchover",
         target: (150, 500),
         hurt: |cluster, writer| {
             let other = cluster.others(writer).swap_remove(0);
@@ -111,12 +116,8 @@ struct Measured {
 /// Runs all faults, or one.
 pub(crate) fn run(options: &Options) -> Result<()> {
     if options.under_load.has_cases() {
-        return under_load::run(
-            &options.build,
-            &options.under_load,
-            Path::new(ON_DISK),
-            &machine()?,
-        );
+        let times = options.runs.unwrap_or(1);
+        return under_load::run(&options.build, &options.under_load, times, Path::new(ON_DISK));
     }
     let binary = options.build.binary()?;
     let names: Vec<_> = FAULTS.iter().map(|f| f.name).collect();
@@ -129,7 +130,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         builder(&options.build, &binary).namespaces().below(Path::new(ON_DISK)).start()?;
     let (mut rows, mut wrong_rows) = (Vec::new(), 0);
     for fault in faults {
-        let measured = repeat(&mut cluster, fault, options.runs)
+        let measured = repeat(&mut cluster, fault, options.runs.unwrap_or(10))
             .with_context(|| fault.name)
             .or_else(|e| cluster.explain(e))?;
         rows.push(row(fault, &measured));
@@ -139,20 +140,14 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let head = [
         "fault",
         "runs",
-        "median / worst pause at a standby",
-        "at the writer",
+        "median / worst pause at a standby's gateway",
+        "at the writer's",
         "target",
         "acknowledged",
-        "missing",
-        "from nowhere",
+        "lost or wrong",
     ];
     println!("{}", markdown(&head, &rows));
     ensure!(wrong_rows == 0, "{wrong_rows} rows are missing or from nowhere");
-    if options.only.is_none() {
-        demo::run(&binary, options.build.bin_dir.as_deref(), options.runs)?;
-        crate::idle::run(&options.build, &binary, None, Duration::from_secs(40))?;
-        load::busy(&options.build, &binary, Duration::from_secs(60 * options.load_minutes))?;
-    }
     Ok(())
 }
 
@@ -253,13 +248,12 @@ fn row(fault: &Fault, measured: &Measured) -> Vec<String> {
     };
     let [at_standby, at_writer] = &measured.pauses;
     vec![
-        fault.name.to_owned(),
+        fault.what.to_owned(),
         at_standby.len().to_string(),
         summary(at_standby),
         summary(at_writer),
         both(Duration::from_millis(fault.target.0), Duration::from_millis(fault.target.1)),
         measured.acked.to_string(),
-        measured.missing.to_string(),
-        measured.from_nowhere.to_string(),
+        (measured.missing + measured.from_nowhere).to_string(),
     ]
 }

@@ -29,9 +29,9 @@ pub(crate) fn run(
     peer: Option<&Binary>,
     time: Duration,
 ) -> Result<()> {
-    let mut clusters = vec![("this", start(build, binary)?)];
+    let mut clusters = vec![("", start(build, binary)?)];
     if let Some(peer) = peer {
-        clusters.push(("peer", start(build, peer)?));
+        clusters.push(("the peer's ", start(build, peer)?));
     }
     std::thread::sleep(SETTLE);
     let terms = || Vec::from_iter(clusters.iter().map(|(_, cluster)| cluster.term()));
@@ -56,8 +56,7 @@ pub(crate) fn run(
             sum = [sum[0] + quorate, sum[1] + postgres];
             let role = if node.name() == writer { "writer" } else { "standby" };
             rows.push(vec![
-                (*program).to_owned(),
-                format!("{} ({role})", node.name()),
+                format!("{program}{role}"),
                 percent(quorate),
                 percent(postgres),
                 format!("{:.1} MiB", new.resident as f64 / 1024.0 / 1024.0),
@@ -65,7 +64,7 @@ pub(crate) fn run(
         }
         sums.push(sum);
     }
-    let head = ["program", "idle node", "Quorate, of a core", "PostgreSQL", "Quorate's memory"];
+    let head = ["idle node", "Quorate, of a core", "PostgreSQL", "Quorate's memory"];
     println!("{}", markdown(&head, &rows));
     if let [this, peer] = sums[..] {
         let [quorate, postgres] = [0, 1].map(|at| this[at].div_duration_f64(peer[at]));

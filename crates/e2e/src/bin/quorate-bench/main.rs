@@ -10,6 +10,7 @@ use quorate_e2e::binary::Binary;
 
 mod backup;
 mod continuity;
+mod delay;
 mod demo;
 mod distance;
 mod failover;
@@ -38,8 +39,8 @@ struct Cli {
 /// The benchmark to run.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Bench {
-    /// Write gap and lost rows for each fault, time to the first row, idle cost. With --cases:
-    /// pause and recovery with data and work.
+    /// Write pause and lost rows for each fault. With --cases: pause and recovery with data and
+    /// work, also beside Patroni.
     Failover(failover::Options),
     /// For values of `suspect_after_ms`: the pause after a host is lost, and needless failovers.
     Suspicion(suspicion::Options),

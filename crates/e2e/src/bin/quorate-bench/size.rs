@@ -78,7 +78,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         head.extend([format!("direct, {tables} tables"), "gateway's share".to_owned()]);
         sizes.push(measure(options, &start(options, &binary, tables)?)?);
     }
-    head.extend(["growth".to_owned(), format!("≤ {GROWTH_MAX}")]);
+    head.extend(["growth".to_owned(), "target".to_owned()]);
     let mut rows = Vec::new();
     for (at, first) in sizes[0].iter().enumerate() {
         let mut row = vec![first.work.to_owned()];
@@ -90,7 +90,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             true => "met",
             false => "not met",
         };
-        row.extend([format!("{growth:.2}"), verdict.to_owned()]);
+        row.extend([format!("{growth:.2}"), format!("≤ {GROWTH_MAX}: {verdict}")]);
         rows.push(row);
     }
     let head: Vec<_> = head.iter().map(String::as_str).collect();

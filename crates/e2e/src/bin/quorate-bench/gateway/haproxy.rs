@@ -1,6 +1,6 @@
 //! Starts a HAProxy for the comparison.
 
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use quorate_e2e::limits;
 use rustix::process::Pid;
 
 /// Its path in Debian's package.
-const DEBIAN: &str = "/usr/sbin/haproxy";
+pub(crate) const DEBIAN: &str = "/usr/sbin/haproxy";
 /// Time that it may take to listen.
 const START: Duration = Duration::from_secs(10);
 
@@ -23,13 +23,13 @@ pub(crate) struct HaProxy {
 
 impl HaProxy {
     /// Passes TCP connections to one server. It has one thread, like PgBouncer and the gateway.
-    pub(crate) fn start(dir: &Path, server: SocketAddr) -> Result<Self> {
+    pub(crate) fn start(dir: &Path, source: Ipv4Addr, server: SocketAddr) -> Result<Self> {
         let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
-        let file = dir.join("haproxy.cfg");
+        let file = dir.join(format!("haproxy-{source}.cfg"));
         let settings = format!(
             "global\n  maxconn 1000\n  nbthread 1\n\
              listen writer\n  mode tcp\n  bind {address}\n  timeout connect 5s\n  \
-             timeout client 30m\n  timeout server 30m\n  server pgbouncer {server}\n"
+             timeout client 30m\n  timeout server 30m\n  server pgbouncer {server} source {source}\n"
         );
         std::fs::write(&file, settings)?;
         let mut command = Command::new(DEBIAN);

@@ -1,6 +1,6 @@
 //! What `cargo xtask bench stack` compares Quorate with.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
@@ -17,6 +17,8 @@ use super::{Options, database};
 /// The settings that the benchmark gives every server. The others are PostgreSQL's defaults.
 const COMMON: &str = "max_connections,shared_buffers,max_wal_size,checkpoint_timeout,autovacuum,\
                       shared_preload_libraries";
+/// The address from which the HAProxy of another host connects to PgBouncer.
+pub(crate) const ANOTHER_HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 const STANDBYS: [&str; 2] = ["a", "b"];
 
 /// A server without Quorate that has pgbench's tables in the lived-in database.
@@ -110,7 +112,8 @@ impl Encryption {
 
 /// HAProxy, PgBouncer, and a primary whose commits wait for one of two standbys.
 pub(crate) struct Stack {
-    haproxy: HaProxy,
+    /// On the primary's host, and on another.
+    haproxies: [HaProxy; 2],
     pgbouncer: PgBouncer,
     standbys: Vec<PlainServer>,
     pub(crate) primary: Primary,
@@ -144,18 +147,24 @@ impl Stack {
         let program = options.pgbouncer.as_deref();
         let pgbouncer =
             PgBouncer::start(program, dir, (dir, port), options.pool, 1000, &client_tls)?;
-        let haproxy = HaProxy::start(dir, pgbouncer.address())?;
-        Ok(Self { haproxy, pgbouncer, standbys, primary })
+        let haproxy = |source| HaProxy::start(dir, source, pgbouncer.address());
+        let haproxies = [haproxy(Ipv4Addr::LOCALHOST)?, haproxy(ANOTHER_HOST)?];
+        Ok(Self { haproxies, pgbouncer, standbys, primary })
     }
 
-    /// Where clients connect.
+    /// Where clients connect on the primary's host.
     pub(crate) fn address(&self) -> SocketAddr {
-        self.haproxy.address()
+        self.haproxies[0].address()
+    }
+
+    /// Where they connect on another host.
+    pub(crate) fn other_address(&self) -> SocketAddr {
+        self.haproxies[1].address()
     }
 
     /// The processes of HAProxy and PgBouncer.
     pub(crate) fn proxies(&self) -> Vec<Pid> {
-        vec![self.haproxy.pid(), self.pgbouncer.pid()]
+        self.haproxies.iter().map(HaProxy::pid).chain([self.pgbouncer.pid()]).collect()
     }
 
     /// The data directories of all its servers.

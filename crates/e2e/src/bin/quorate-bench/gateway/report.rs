@@ -15,11 +15,37 @@ pub(crate) fn all(results: &Results) -> String {
             cases.push(&sample.case);
         }
     }
-    let tables = cases.iter().map(|case| self::case(results, case));
-    let mut text: String = tables.collect::<Vec<_>>().join("\n");
-    text += &idle(results);
-    text += &bulk(results);
+    let mut text = beside_pgbouncer(results, &cases) + &idle(results) + &bulk(results);
+    for case in cases {
+        text += &format!("\n{}", self::case(results, case));
+    }
     text
+}
+
+/// One row for each case that PgBouncer has run too.
+fn beside_pgbouncer(results: &Results, cases: &[&str]) -> String {
+    let row = |case: &&str| {
+        let both = |figure: &dyn Fn(&Sample) -> Option<f64>| {
+            let of = |label| results.median(case, label, figure);
+            of("PgBouncer").zip(of("Quorate"))
+        };
+        let (rates, cpu) = both(&|it| Some(it.outcome.tps)).zip(both(&|it| results.proxy(it)))?;
+        let has_failed = |it: &Sample| it.outcome.failed > 0 || it.outcome.trouble.is_some();
+        let has_errors = results.samples.iter().any(|it| it.case == *case && has_failed(it));
+        Some(vec![
+            format!("{case}{}", if has_errors { ", with errors" } else { "" }),
+            format!("{:.0}", rates.0),
+            format!("{:.0}", rates.1),
+            format!("{:.2}", rates.1 / rates.0),
+            format!("{:.1}", cpu.0),
+            format!("{:.1}", cpu.1),
+            format!("{:.2}", cpu.1 / cpu.0),
+        ])
+    };
+    let rows: Vec<_> = cases.iter().filter_map(row).collect();
+    let head =
+        ["case", "PgBouncer /s", "gateway /s", "ratio", "PgBouncer, µs", "gateway, µs", "ratio"];
+    if rows.is_empty() { String::new() } else { markdown(&head, &rows) }
 }
 
 /// The paths of a case, in the order of the first round.

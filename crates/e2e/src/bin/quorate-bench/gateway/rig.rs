@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quorate_e2e::binary::Binary;
 use quorate_e2e::lived_in::{Contents, Part};
 use quorate_e2e::{Cluster, limits, local, postgres};
 use rustix::process::Pid;
@@ -114,15 +115,19 @@ pub(crate) struct Rig {
 impl Rig {
     /// Starts all parts, and fills the database.
     pub(crate) fn start(options: &Options) -> Result<Self> {
-        Self::start_with(options, &[])
+        Self::start_with(options, options.build.binary()?, &[])
     }
 
-    /// The same, with these variables in each node's environment.
-    pub(crate) fn start_with(options: &Options, env: &[(&str, String)]) -> Result<Self> {
+    /// The same, with this program, and these variables in each node's environment.
+    pub(crate) fn start_with(
+        options: &Options,
+        binary: Binary,
+        env: &[(&str, String)],
+    ) -> Result<Self> {
         let base = base(options)?;
         let mut builder =
             Cluster::of(1 + options.replicas).without_cables().reads_on_replicas().below(&base);
-        builder = builder.binary(options.build.binary()?);
+        builder = builder.binary(binary);
         for node in (1..=1 + options.replicas).map(|number| format!("n{number}")) {
             if let Some(bin) = &options.build.bin_dir {
                 builder = builder.postgres_bin(&node, bin);
@@ -200,6 +205,11 @@ impl Rig {
         self.cluster.data_nodes_up().map(|node| node.data_dir()).collect()
     }
 
+    /// The addresses at which the nodes reach each other.
+    pub(crate) fn links(&self) -> impl Iterator<Item = SocketAddr> {
+        self.cluster.nodes().iter().map(|node| node.link())
+    }
+
     /// The process of the writer's node.
     pub(crate) fn writer_pid(&self) -> Option<Pid> {
         self.cluster.node(&self.writer).ok()?.pid()
@@ -224,17 +234,17 @@ impl Rig {
         Ok(rows.into_iter().filter_map(counter).collect())
     }
 
-    /// Gives the cluster the document that a route needs.
-    pub(crate) fn select(&self, route: &Route) -> Result<()> {
-        let Some(wanted) = &route.document else { return Ok(()) };
+    /// Gives the cluster the document that a route needs. Returns whether it had another.
+    pub(crate) fn select(&self, route: &Route) -> Result<bool> {
+        let Some(wanted) = &route.document else { return Ok(false) };
         if *self.document.borrow() == *wanted {
-            return Ok(());
+            return Ok(false);
         }
         self.cluster.apply(&self.writer, wanted)?;
         wanted.clone_into(&mut self.document.borrow_mut());
         // Each gateway gets the document within a heartbeat.
         std::thread::sleep(Duration::from_secs(1));
-        Ok(())
+        Ok(true)
     }
 
     /// Resets the tables before runs that write. Not part of a run.

@@ -2,36 +2,44 @@
 //! disk, and each commit is on two of three servers.
 //!
 //! ```text
-//! alone     client ───────────────────────── PostgreSQL
-//! stack     client ── HAProxy ── PgBouncer ── PostgreSQL ══ ANY 1 of two standbys
-//! writer    client ── the writer's node ───── PostgreSQL ══ one of two nodes
-//! another   client ── another node ══ the writer's node ── the same
+//! alone           client ───────────────────────── PostgreSQL
+//! stack           client ── HAProxy ── PgBouncer ── PostgreSQL ══ ANY 1 of two standbys
+//! writer          client ── the writer's node ───── PostgreSQL ══ one of two nodes
+//! another-stack   client ── HAProxy ══ PgBouncer ── the same
+//! another         client ── another node ══ the writer's node ── the same
 //! ```
 //!
-//! One stack encrypts between hosts, and a plain one does not. Quorate's clients do as those of the
-//! stack that they are compared with. Its nodes always encrypt.
+//! Double lines run between hosts, and have the round trip. One stack encrypts there, and a plain one
+//! does not. Quorate's clients do as those of the stack that they are compared with. Its nodes always
+//! encrypt.
 
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use quorate_e2e::flushes::Flushes;
-use quorate_e2e::postgres;
+use quorate_e2e::{postgres, sandbox};
 
 use super::cases::{Case, LIVED_IN_CASES};
 use super::database::INSERT;
 use super::haproxy::HaProxy;
-use super::peers::{Encryption, Primary, Stack};
-use super::rig::{Rig, Route, Via};
+use super::peers::{ANOTHER_HOST, Encryption, Primary, Stack};
+use super::rig::{Address, Rig, Route, Via};
 use super::{flat, pgbench};
+use crate::delay::Delay;
 use profile::Processes;
-use tables::{Row, Sample, Way};
+use tables::{Place, Row, Sample, Way};
 
 mod profile;
 mod tables;
 
 /// Time of the run before the first measured one, which fills pools and caches.
 const WARM_UP: Duration = Duration::from_secs(1);
+/// Time for the trial with which the overlapped flush begins. Later ones are rare.
+const FIRST_TRIAL: Duration = Duration::from_secs(3);
+/// As in a new cluster, and in the stack: the rig would let replicas answer reads.
+const STRONG_READS: &str = "gateway.consistency=\"strong\"";
 
 const fn select(name: &'static str, clients: usize) -> Case {
     Case { name, args: &["-S"], clients, unit: "query", writes: false }
@@ -55,9 +63,9 @@ const CASES: [Case; 6] = [
 pub(crate) struct Options {
     #[command(flatten)]
     common: super::Options,
-    /// Milliseconds to add to each flush. Cases that write are measured with each value.
-    #[arg(long, value_delimiter = ',', default_value = "0,1,3")]
-    flush_ms: Vec<u64>,
+    /// Milliseconds to add to a round trip between hosts, and to a flush. Each pair gets a table.
+    #[arg(long, value_name = "ROUND_TRIP:FLUSH", value_delimiter = ',', default_value = "0:0,1:1")]
+    added_ms: Vec<Place>,
     /// Only these ways to a database.
     #[arg(long, value_delimiter = ',')]
     ways: Vec<Way>,
@@ -68,6 +76,7 @@ struct Contenders {
     alone: Primary,
     plain: Stack,
     encrypting: Stack,
+    delay: Delay,
     rig: Rig,
 }
 
@@ -79,33 +88,42 @@ enum Contender<'a> {
 }
 
 /// Measures, and prints the tables.
-pub(crate) fn run(Options { common, flush_ms, ways }: &Options) -> Result<()> {
+pub(crate) fn run(Options { common, added_ms, ways }: &Options) -> Result<()> {
+    sandbox::enter()?;
+    ensure!(sandbox::is_entered(), "this needs root, `unshare`, `ip` and `nft`");
+    // The usual loopback, instead of the sandbox's small packets.
+    let large = "link set lo mtu 65536 gso_max_segs 65535".split(' ');
+    ensure!(Command::new("ip").args(large).status()?.success(), "cannot set up the loopback");
     let real = common.build.bin_dir.clone().map_or_else(postgres::bin_dir, Ok)?;
     let programs = Flushes::wrap(&real)?;
     let mut options = super::Options { replicas: 2, ..common.clone() };
     options.base.get_or_insert_with(std::env::temp_dir);
-    // As in a new cluster, and in the stack: the rig would let replicas answer reads.
-    options.set.insert(0, "gateway.consistency=\"strong\"".to_owned());
+    options.set.insert(0, STRONG_READS.to_owned());
     options.build.bin_dir = Some(programs.bin_dir());
     let ways = if ways.is_empty() { Way::value_variants() } else { ways };
     let _flat = flat::Group::enter();
     let contenders = Contenders::start(&options, &programs)?;
     println!("{}{}.\n", contenders.rig.describe(&options)?, HaProxy::version()?);
-    let mut rows = Vec::new();
     let cases = CASES.iter().chain(&LIVED_IN_CASES).filter(|case| contenders.rig.can_run(case));
-    for case in cases.filter(|case| options.wants(case.name)) {
-        for &added in if case.writes { &flush_ms[..] } else { &[0] } {
-            rows.push(contenders.rounds(&options, case, ways, (&programs, added))?);
+    let cases: Vec<_> = cases.filter(|case| options.wants(case.name)).collect();
+    ensure!(!cases.is_empty(), "nothing was measured: no case has such a name");
+    let mut rows = Vec::new();
+    for &place in added_ms {
+        contenders.delay.set(place.round_trip)?;
+        for case in &cases {
+            rows.push(contenders.rounds(&options, case, ways, (&programs, place))?);
         }
+        println!("{place}:\n\n{}", tables::throughput(&rows[rows.len() - cases.len()..]));
     }
-    ensure!(!rows.is_empty(), "nothing was measured: no case has such a name");
-    println!("{}\nFor each transaction:\n\n{}", tables::throughput(&rows), tables::profiles(&rows));
+    println!("For each transaction:\n\n{}", tables::profiles(&rows));
     Ok(())
 }
 
 impl Contenders {
     fn start(options: &super::Options, programs: &Flushes) -> Result<Self> {
-        let rig = Rig::start_with(options, &[programs.preload()])?;
+        // A small cluster would lack the defaults.
+        let binary = options.build.binary()?.with_env("QUORATE_SMALL", "false");
+        let rig = Rig::start_with(options, binary, &[programs.preload()])?;
         let alone = Primary::start(&rig, options, &programs.bin_dir(), "alone")?;
         let plain = Stack::start(&rig, options, &programs.bin_dir(), Encryption::Off)?;
         let encrypting = Stack::start(&rig, options, &programs.bin_dir(), Encryption::On)?;
@@ -118,7 +136,14 @@ impl Contenders {
         }
         // The kernel would write the new databases during the first runs.
         rustix::fs::syncfs(std::fs::File::open(rig.dir())?)?;
-        Ok(Self { alone, plain, encrypting, rig })
+        // Only standbys use a primary's port: PgBouncer has its socket.
+        let primaries = [&plain, &encrypting].map(|stack| stack.primary.address());
+        let ports = rig.links().chain(primaries).map(|address| address.port());
+        let to_and_from = |port| ["dport", "sport"].map(|end| format!("-p tcp --{end} {port}"));
+        let other_host = ["-s", "-d"].map(|end| format!("{end} {ANOTHER_HOST}"));
+        let packets = ports.flat_map(to_and_from).chain(other_host);
+        let delay = Delay::of(packets.map(|it| format!("INPUT {it}")).collect())?;
+        Ok(Self { alone, plain, encrypting, delay, rig })
     }
 
     /// Measures a case. Every other round takes the ways in reverse order.
@@ -127,31 +152,33 @@ impl Contenders {
         options: &super::Options,
         case: &Case,
         ways: &[Way],
-        (programs, added_ms): (&Flushes, u64),
+        (programs, place): (&Flushes, Place),
     ) -> Result<Row> {
-        let mut row = Row { case: case.name, added_ms, samples: Vec::new() };
-        let added = Duration::from_millis(added_ms);
+        let mut row = Row { case: case.name, place, samples: Vec::new() };
         let mut ways = ways.to_vec();
-        ways.retain(|way| case.writes || *way != Way::Overlapped);
+        ways.retain(|way| case.writes || *way != Way::WithoutOverlap);
         for round in 0..options.reps {
             for &way in &ways {
-                let (contender, route) = self.route(way)?;
-                let overlap = format!("overlap_flush={}", way == Way::Overlapped);
-                self.rig.select(&self.rig.route_with(options, "", overlap)?)?;
-                programs.set_delay(Duration::ZERO)?;
-                if round == 0 {
+                let (contender, route) = self.route(options, way)?;
+                let has_changed = self.rig.select(&route)?;
+                programs.set_delay(place.flush)?;
+                if has_changed && case.writes && way != Way::WithoutOverlap {
+                    pgbench::run(&self.rig, &route, case, FIRST_TRIAL)?;
+                } else if round == 0 {
                     pgbench::run(&self.rig, &route, case, WARM_UP)?;
                 }
                 // Each run begins with a checkpoint, and so writes as many full pages to the WAL.
                 if case.writes {
+                    programs.set_delay(Duration::ZERO)?;
                     contender.tidy()?;
+                    programs.set_delay(place.flush)?;
                 }
-                programs.set_delay(added)?;
                 let sample = self.once(&contender, &route, case, options.seconds());
                 let sample = sample.with_context(|| format!("{}, {way:?}", case.name))?;
-                eprintln!("{}, +{added_ms} ms, {way:?}: {:.0} /s", case.name, sample.tps);
-                let most = case.clients as f64 / added.as_secs_f64();
-                ensure!(sample.tps <= most, "{way:?} commits without waiting for a slow flush");
+                eprintln!("{}, {place}, {way:?}: {:.0} /s", case.name, sample.tps);
+                let least = place.least_commit_time(way).as_secs_f64();
+                let is_too_quick = case.writes && sample.tps * least > case.clients as f64;
+                ensure!(!is_too_quick, "{way:?} commits without waiting for a flush or a standby");
                 row.samples.push((way, sample));
             }
             ways.reverse();
@@ -161,17 +188,23 @@ impl Contenders {
         Ok(row)
     }
 
-    fn route(&self, way: Way) -> Result<(Contender<'_>, Route)> {
-        let stack = |it| (Contender::Stack(it), Via::PgBouncer, Stack::address(it));
-        let quorate = |gateway| (Contender::Quorate(&self.rig), Via::Quorate, gateway);
-        let (contender, via, address) = match way {
-            Way::Alone => (Contender::Alone(&self.alone), Via::Direct, self.alone.address()),
-            Way::PlainStack => stack(&self.plain),
-            Way::Stack => stack(&self.encrypting),
-            Way::PlainWriter | Way::Writer | Way::Overlapped => quorate(self.rig.gateway()),
-            Way::PlainAnother | Way::Another => quorate(self.rig.other_gateway()?),
+    fn route(&self, options: &super::Options, way: Way) -> Result<(Contender<'_>, Route)> {
+        let to = |via, address| Route::to(&format!("{way:?}"), via, address);
+        let stack = |it, address| (Contender::Stack(it), to(Via::PgBouncer, address));
+        let quorate = |gateway, field: &str| {
+            let mut route = self.rig.route_with(options, "", field.to_owned())?;
+            route.address = Address::Tcp(gateway);
+            anyhow::Ok((Contender::Quorate(&self.rig), route))
         };
-        let mut route = Route::to(&format!("{way:?}"), via, address);
+        let (contender, mut route) = match way {
+            Way::Alone => (Contender::Alone(&self.alone), to(Via::Direct, self.alone.address())),
+            Way::PlainStack => stack(&self.plain, self.plain.address()),
+            Way::Stack => stack(&self.encrypting, self.encrypting.address()),
+            Way::AnotherStack => stack(&self.encrypting, self.encrypting.other_address()),
+            Way::PlainWriter | Way::Writer => quorate(self.rig.gateway(), STRONG_READS)?,
+            Way::Another => quorate(self.rig.other_gateway()?, STRONG_READS)?,
+            Way::WithoutOverlap => quorate(self.rig.gateway(), "overlap_flush=false")?,
+        };
         route.sslmode = way.clients().sslmode();
         Ok((contender, route))
     }
@@ -187,6 +220,7 @@ impl Contenders {
         let before = processes.read()?;
         let outcome = pgbench::run(&self.rig, route, case, time)?;
         ensure!(outcome.trouble.is_none(), "{:?}", outcome.trouble);
+        ensure!(outcome.transactions > 0, "the logins took the whole run: raise --seconds");
         let profile = processes.read()?.since(&before, outcome.transactions);
         Ok(Sample { tps: outcome.tps, profile })
     }

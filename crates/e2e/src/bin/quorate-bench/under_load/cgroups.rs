@@ -62,6 +62,14 @@ exec '{program}' "$@"
         Binary::at(path)
     }
 
+    /// Words that run the command after them in a node's groups.
+    pub(super) fn launcher(&self, node: &str) -> Vec<String> {
+        let script =
+            r#"echo $$ > "$1/cgroup.procs"; echo $$ > "$2/cgroup.procs"; shift 2; exec "$@""#;
+        let groups = [&self.memory, &self.disk].map(|prefix| format!("{prefix}{node}"));
+        ["sh", "-ec", script, "sh"].map(str::to_owned).into_iter().chain(groups).collect()
+    }
+
     /// Limits each node's reads from the disk that holds `dir`.
     pub(super) fn limit_reads(&self, dir: &Path, iops: u64, bytes: u64) -> Result<()> {
         let disk = disk_of(dir).with_context(|| format!("{} is on no disk", dir.display()))?;

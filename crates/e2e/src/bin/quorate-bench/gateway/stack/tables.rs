@@ -1,5 +1,9 @@
 //! The samples of the comparison with the stack, and their tables.
 
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
 use clap::ValueEnum;
 
 use super::profile::{COLUMNS, Profile};
@@ -10,24 +14,68 @@ use crate::table::{markdown, middle};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Way {
     Alone,
-    PlainAnother,
     PlainStack,
     PlainWriter,
+    AnotherStack,
     Another,
     Stack,
     Writer,
-    /// The writer's gateway, with `overlap_flush`.
-    Overlapped,
+    /// The writer's gateway, with `overlap_flush = false`.
+    WithoutOverlap,
 }
 
 impl Way {
     pub(super) fn clients(self) -> Encryption {
         match self {
-            Self::Alone | Self::PlainAnother | Self::PlainStack | Self::PlainWriter => {
-                Encryption::Off
-            }
-            Self::Another | Self::Stack | Self::Writer | Self::Overlapped => Encryption::On,
+            Self::Alone | Self::PlainStack | Self::PlainWriter => Encryption::Off,
+            Self::AnotherStack
+            | Self::Another
+            | Self::Stack
+            | Self::Writer
+            | Self::WithoutOverlap => Encryption::On,
         }
+    }
+}
+
+/// What the hosts' network and disks add.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Place {
+    pub(super) round_trip: Duration,
+    pub(super) flush: Duration,
+}
+
+impl Place {
+    /// A way that commits sooner has escaped the delays.
+    pub(super) fn least_commit_time(self, way: Way) -> Duration {
+        match way {
+            Way::Alone => self.flush,
+            Way::PlainWriter | Way::Writer => self.flush + self.round_trip,
+            Way::Another => self.flush + 2 * self.round_trip,
+            Way::PlainStack | Way::Stack | Way::WithoutOverlap => 2 * self.flush + self.round_trip,
+            Way::AnotherStack => 2 * (self.flush + self.round_trip),
+        }
+    }
+}
+
+impl FromStr for Place {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let time = |ms: &str| Some(Duration::from_millis(ms.parse::<u16>().ok()?.into()));
+        let times = text.split_once(':').and_then(|(line, disk)| time(line).zip(time(disk)));
+        let (round_trip, flush) = times.ok_or("use two numbers of milliseconds, such as 1:2")?;
+        Ok(Self { round_trip, flush })
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "round trip +{} ms, flush +{} ms",
+            self.round_trip.as_millis(),
+            self.flush.as_millis()
+        )
     }
 }
 
@@ -37,10 +85,10 @@ pub(super) struct Sample {
     pub(super) profile: Profile,
 }
 
-/// All runs of a case on one disk.
+/// All runs of a case in one place.
 pub(super) struct Row {
     pub(super) case: &'static str,
-    pub(super) added_ms: u64,
+    pub(super) place: Place,
     pub(super) samples: Vec<(Way, Sample)>,
 }
 
@@ -67,33 +115,28 @@ fn median(values: impl Iterator<Item = f64>, digits: usize) -> String {
     format!("{:.digits$}", middle(values))
 }
 
+/// Leaves out the columns of ways that were not measured.
 pub(super) fn throughput(rows: &[Row]) -> String {
-    let head = [
-        "case",
-        "added to a flush",
-        "alone /s",
-        "encrypting stack /s",
-        "writer's gateway",
-        "another's",
-        "plain stack /s",
-        "writer's gateway",
-        "another's",
-        "with ÷ without the overlap",
+    // A way's rate, or its ratio to another's.
+    let columns = [
+        ("alone /s", Way::Alone, None),
+        ("stack /s", Way::Stack, None),
+        ("Quorate ÷ stack", Way::Writer, Some(Way::Stack)),
+        ("both through another host", Way::Another, Some(Way::AnotherStack)),
+        ("Quorate ÷ plain stack", Way::PlainWriter, Some(Way::PlainStack)),
+        ("with ÷ without the overlap", Way::Writer, Some(Way::WithoutOverlap)),
     ];
+    let is_measured = |way| rows.iter().any(|row| row.of(way).next().is_some());
+    let columns: Vec<_> = columns
+        .iter()
+        .filter(|(_, way, to)| is_measured(*way) && to.is_none_or(is_measured))
+        .collect();
     let cells = |row: &Row| {
-        vec![
-            row.case.to_owned(),
-            format!("{} ms", row.added_ms),
-            row.rate(Way::Alone),
-            row.rate(Way::Stack),
-            row.ratio(Way::Writer, Way::Stack),
-            row.ratio(Way::Another, Way::Stack),
-            row.rate(Way::PlainStack),
-            row.ratio(Way::PlainWriter, Way::PlainStack),
-            row.ratio(Way::PlainAnother, Way::PlainStack),
-            row.ratio(Way::Overlapped, Way::Writer),
-        ]
+        let figures =
+            columns.iter().map(|(_, way, to)| to.map_or(row.rate(*way), |to| row.ratio(*way, to)));
+        [row.case.to_owned()].into_iter().chain(figures).collect()
     };
+    let head: Vec<_> = ["case"].into_iter().chain(columns.iter().map(|(name, ..)| *name)).collect();
     markdown(&head, &rows.iter().map(cells).collect::<Vec<_>>())
 }
 
@@ -101,10 +144,10 @@ pub(super) fn throughput(rows: &[Row]) -> String {
 pub(super) fn profiles(rows: &[Row]) -> String {
     let mut lines = Vec::new();
     for row in rows {
-        let ways = [Way::Stack, Way::Writer, Way::Another, Way::Overlapped].into_iter();
+        let ways = [Way::Stack, Way::Writer, Way::Another, Way::WithoutOverlap].into_iter();
         for way in ways.filter(|way| row.of(*way).next().is_some()) {
             let figure = |column: usize| median(row.of(way).map(|it| it.profile[column]), 0);
-            let mut cells = vec![format!("{}, {} ms, {way:?}", row.case, row.added_ms)];
+            let mut cells = vec![format!("{}, {}, {way:?}", row.case, row.place)];
             cells.extend((0..COLUMNS.len()).map(figure));
             lines.push(cells);
         }

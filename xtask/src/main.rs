@@ -20,6 +20,7 @@ mod metrics;
 mod notices;
 mod package;
 mod page;
+mod performance;
 mod regress;
 mod release;
 mod run;
@@ -113,6 +114,10 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         args: Vec<String>,
     },
+    /// Measure one optimized build, and write the tables of docs/reference/performance.md.
+    ///
+    /// Needs root and an idle host. Each run continues with the benchmarks that have no result.
+    Performance(performance::Performance),
 }
 
 fn main() -> ExitCode {
@@ -146,5 +151,6 @@ fn perform(command: Command) -> Result<()> {
         Command::CalmDay { args } => compare::calm_day(&args),
         Command::Check => check::check(),
         Command::Bench { args } => run::bench(&args),
+        Command::Performance(options) => performance::performance(&options),
     }
 }

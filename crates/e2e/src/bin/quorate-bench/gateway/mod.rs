@@ -130,7 +130,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     ensure!(!results.is_empty(), "nothing was measured: no case has such a name");
     println!("{}", report::all(&results));
     println!("{}", targets::verdicts(&results));
-    save(options, &results)
+    save(options, &results)?;
+    let failed = results.with_errors();
+    ensure!(failed.is_empty(), "no valid figures for {}: see their tables", failed.join(", "));
+    Ok(())
 }
 
 /// All cases one after the other, each with interleaved repetitions.

@@ -30,8 +30,7 @@ fn beside_pgbouncer(results: &Results, cases: &[&str]) -> String {
             of("PgBouncer").zip(of("Quorate"))
         };
         let (rates, cpu) = both(&|it| Some(it.outcome.tps)).zip(both(&|it| results.proxy(it)))?;
-        let has_failed = |it: &Sample| it.outcome.failed > 0 || it.outcome.trouble.is_some();
-        let has_errors = results.samples.iter().any(|it| it.case == *case && has_failed(it));
+        let has_errors = results.samples.iter().any(|it| it.case == *case && it.has_errors());
         Some(vec![
             format!("{case}{}", if has_errors { ", with errors" } else { "" }),
             format!("{:.0}", rates.0),

@@ -1,5 +1,7 @@
 //! The measurements, and figures derived from them.
 
+use std::collections::BTreeSet;
+
 use serde::Serialize;
 
 use super::cases::Case;
@@ -103,6 +105,11 @@ impl Sample {
         }
     }
 
+    /// Whether a transaction or a client failed. Such a run proves nothing.
+    pub(crate) fn has_errors(&self) -> bool {
+        self.outcome.failed > 0 || self.outcome.trouble.is_some()
+    }
+
     /// Converts seconds into microseconds per transaction.
     pub(crate) fn per(&self, seconds: f64) -> f64 {
         seconds * 1e6 / (self.outcome.transactions.max(1) as f64)
@@ -126,6 +133,13 @@ impl Results {
     /// Whether there is nothing.
     pub(crate) fn is_empty(&self) -> bool {
         self.samples.is_empty() && self.idle.is_empty() && self.bulk.is_empty()
+    }
+
+    /// Each case and path with errors in a run of pgbench.
+    pub(crate) fn with_errors(&self) -> Vec<String> {
+        let failed = self.samples.iter().filter(|sample| sample.has_errors());
+        let names: BTreeSet<_> = failed.map(|it| format!("{} via {}", it.case, it.label)).collect();
+        Vec::from_iter(names)
     }
 
     /// Samples of a case through one path.
@@ -209,6 +223,17 @@ mod tests {
         assert_eq!((spread.median, spread.min, spread.max), (2.0, 1.0, 3.0));
         assert_eq!(Spread::of([4.0, 1.0]).unwrap().median, 2.5);
         assert_eq!(Spread::of([]), None);
+    }
+
+    #[test]
+    fn a_path_with_errors_is_named_once() {
+        let mut samples = ["direct", "PgBouncer", "PgBouncer", "Quorate"]
+            .map(|label| sample(label, Via::Direct, 0.0, None));
+        samples[1].outcome.failed = 1;
+        samples[2].outcome.failed = 2;
+        samples[3].outcome.trouble = Some("a client was aborted".to_owned());
+        let results = Results { samples: samples.into(), ..Results::default() };
+        assert_eq!(results.with_errors(), ["simple-16 via PgBouncer", "simple-16 via Quorate"]);
     }
 
     #[test]

@@ -140,9 +140,7 @@ fn between(
 
 /// A run with errors proves nothing.
 fn errors(results: &Results, case: &str, label: &str) -> Option<String> {
-    let bad =
-        results.of(case, label).filter(|s| s.outcome.failed > 0 || s.outcome.trouble.is_some());
-    let count = bad.count();
+    let count = results.of(case, label).filter(|sample| sample.has_errors()).count();
     (count > 0).then(|| format!("{label}: {count} runs with errors"))
 }
 

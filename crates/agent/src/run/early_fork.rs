@@ -12,6 +12,10 @@ use crate::shared::limits::JOB_RETRY;
 
 /// Returns only if the local WAL has left that of this term's writer.
 pub(super) async fn find(handles: &Handles, database: &Database) -> (Term, Lsn) {
+    #[cfg(feature = "sabotage")]
+    if crate::shared::sabotage::is("lineage") {
+        return std::future::pending().await;
+    }
     // A stop before that could return before the start has taken effect.
     let _ = database.server.status().wait_for(|it| matches!(it, Status::Running { .. })).await;
     if database.directory.data() != Data::Ready {

@@ -4,6 +4,7 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use quorate_postgres::Settings;
 use quorate_postgres::transfer::Transfers;
@@ -133,7 +134,12 @@ impl Disk {
     }
 
     pub(super) fn restore_power(&self) {
-        run(Command::new("umount").arg(&self.0));
+        // A process that another test has forked holds this one's open files until its `exec`.
+        let deadline = Instant::now() + SOON;
+        while !Command::new("umount").arg(&self.0).status().unwrap().success() {
+            assert!(Instant::now() < deadline, "a file stays open in {}", self.0.display());
+            std::thread::sleep(Duration::from_millis(50));
+        }
         // This detaches the copies of the mount in other namespaces.
         std::fs::remove_dir(&self.0).unwrap();
         std::fs::create_dir(&self.0).unwrap();

@@ -20,10 +20,12 @@ fn awaited_copy(scene: &Scene<'_>) -> Option<Finding> {
     let writer = authority.writer?;
     let report = recent(view, writer)?.writer.as_ref().filter(|it| it.term == authority.term)?;
     let counts = |node: &NodeId| document.node(*node).counts(document.timing);
-    let holders = report.standbys.keys().copied().filter(counts).chain([writer]).collect();
+    let mut holders = report.standbys.keys().copied().filter(counts).chain([writer]).collect();
     if authority.rule()?.is_commit_set(&holders) {
         return None;
     }
+    // A lost standby's link stays open for some seconds, and the remedy must do without it.
+    holders.retain(|node| recent(view, *node).is_some());
     let copying = scene.statuses().filter(|(node, status)| {
         counts(node) && matches!(status.doing, Doing::Cloning | Doing::Rewinding)
     });

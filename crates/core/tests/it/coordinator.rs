@@ -21,6 +21,7 @@ use quorate_core::{Because, Change, Lsn, Moment, NodeId, Policy, Rule, Term};
 
 use crate::fixture::{member, node, reign, report, rule, state};
 
+mod awaited_copy;
 mod distance;
 mod fitness;
 

@@ -25,10 +25,10 @@ fn the_named_commands_let_writes_go_on(document: &str, is_new_term: bool) -> Res
     let finding = cluster.wait_until(limits::RECOVER, "the status has the time left", || {
         let all = ask(&cluster, "n1", "/api/status")?["warnings"].as_array()?.clone();
         let mut all = all.into_iter().map(|it| it.to_string());
-        all.find(|it| it.contains("writes wait for the copy") && it.contains("left, about"))
+        let words = ["writes wait for the copy", "left, about", "only on n1 until"];
+        all.find(|it| words.iter().all(|word| it.contains(word)))
     })?;
     scenario.step(cluster.output("n1", &["status"])?.1);
-    ensure!(finding.contains("only on n1"), "{finding}");
     for command in finding.split('`').filter_map(|it| it.strip_prefix("quorate ")) {
         cluster.command("n1", &command.split(' ').collect::<Vec<_>>())?;
     }

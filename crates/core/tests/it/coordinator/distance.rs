@@ -10,7 +10,7 @@ use super::*;
 
 impl Seen {
     /// a writes, and b and c follow.
-    fn three() -> Self {
+    pub(super) fn three() -> Self {
         let mut seen = Self::serving();
         seen.remove("w");
         seen.me = node("a");
@@ -34,7 +34,7 @@ impl Seen {
         self.status(a).symptoms.round_trips_ms.insert(node(b), ms);
     }
 
-    fn finding(&mut self, id: &str) -> Option<String> {
+    pub(super) fn finding(&mut self, id: &str) -> Option<String> {
         let (view, because, leader) = (&self.view(), &Because::default(), Some(node("b")));
         let all = findings(Knowledge { view, at: 0, leader, because, breaches: &[] });
         all.iter().find(|finding| finding.id == id).map(|finding| finding.text())

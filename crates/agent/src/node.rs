@@ -116,7 +116,20 @@ impl Node {
         if let Err(because) = self.check_readers(&change).and(combines) {
             return Ok(Answer::Refused { because });
         }
+        if matches!(change, Change::AddToken { .. }) {
+            return Box::pin(self.propose_token(change)).await;
+        }
         self.parts.consensus.propose(Command { at: wall_millis(), change }).await
+    }
+
+    /// A script asks for a token just when a join moves the coordinator, so an unknown outcome gets
+    /// a second try. Nobody knows the secret yet, so the token cannot have been used in between.
+    async fn propose_token(&self, change: Change) -> Result<Answer, quorate_consensus::Error> {
+        let (consensus, command) = (&self.parts.consensus, Command { at: wall_millis(), change });
+        match consensus.propose(command.clone()).await {
+            Err(quorate_consensus::Error::Unknown { .. }) => consensus.propose(command).await,
+            answer => answer,
+        }
     }
 
     /// Proposes a change, and waits until this node's state has it.

@@ -59,3 +59,22 @@ fn clients_go_on_to_the_next_host() -> Result<()> {
     })?;
     settle(&scenario, &cluster, workload)
 }
+
+#[test]
+#[ignore = "long"]
+fn a_token_is_made_although_the_coordinator_changes() -> Result<()> {
+    let _scenario = Scenario::new("the coordinator is replaced before a new token has a majority");
+    let cluster = Cluster::of(3).start()?;
+    let former = cluster.wait_healthy()?.leader.context("no coordinator")?;
+    let others = cluster.others(&former);
+    cluster.partition(&format!("{former} | {}", others.join(" ")));
+    let token = std::thread::scope(|scope| {
+        let token = scope.spawn(|| cluster.token(&former));
+        cluster.wait_until(limits::RECOVER, "another node coordinates", || {
+            cluster.status_of(&others[0]).ok()?.leader.filter(|it| *it != former)
+        })?;
+        cluster.heal();
+        token.join().unwrap()
+    })?;
+    cluster.join_as(&others[0], &token, "n4")
+}

@@ -17,6 +17,9 @@ pub const FLUSH_MAX: Duration = Duration::from_secs(1);
 const FAILOVER: Steps = Steps { round_trips: 60, own_flushes: 30, wal_flushes: 20 };
 /// A cold login and a commit. On each of two nodes, the commit may wait for an earlier flush.
 const ANSWER: Steps = Steps { round_trips: 20, own_flushes: 0, wal_flushes: 4 };
+/// The rest of a driver's pass through all ways to write, and a whole one. DBD::Pg needs about 100
+/// round trips for a pass, because it prepares and frees each statement. A pass has eight commits.
+const DRIVER_PASSES: Steps = Steps { round_trips: 300, own_flushes: 0, wal_flushes: 64 };
 /// One in so many drawn times is the longest, because deadlines fail there first.
 const LONGEST_ONE_IN: usize = 4;
 /// One in so many draws of slow disks includes PostgreSQL. Few commits fit into such a round.
@@ -81,6 +84,11 @@ impl Slowness {
     /// How much longer than at full speed a new client may wait for an answer.
     pub fn added_to_answer(&self) -> Duration {
         self.time_of(&ANSWER)
+    }
+
+    /// How much longer than at full speed a real driver may take to write in each way.
+    pub(crate) fn added_to_driver_passes(&self) -> Duration {
+        self.time_of(&DRIVER_PASSES)
     }
 
     pub(crate) fn round_trip(&self, one: &str, other: &str) -> Duration {

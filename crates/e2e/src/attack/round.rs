@@ -108,8 +108,9 @@ pub fn run(cluster: &mut Cluster, plan: Plan, clock: Clock, stop: &AtomicBool) -
     reader.insist(PLACE)?;
     let job =
         plan.with_data.then(|| BatchJob::start(&scene, &mut reader, plan.seed)).transpose()?;
+    let lasting = plan.slowness.clone().unwrap_or_default();
     let applications =
-        Applications::start(&plan.drivers, &FULL_MIX, &scene, plan.number, plan.seed)?;
+        Applications::start(&plan.drivers, &FULL_MIX, &scene, &lasting, plan.number, plan.seed)?;
     let running = begin(&plan, &scene, &mut reader, &mut random)?;
     let mut trouble = Vec::new();
     if let Some(slowness) = &plan.slowness {

@@ -7,6 +7,7 @@ use anyhow::{Result, ensure};
 use quorate_e2e::attack::client::{Clock, Scene};
 use quorate_e2e::attack::drivers::{Action, Applications};
 use quorate_e2e::attack::{Driver, Nemesis, Plan, Verdict, round};
+use quorate_e2e::slowness::Slowness;
 use quorate_e2e::{Cluster, Scenario, check};
 
 /// So many that nearly every failover finds one between its last insert and its commit.
@@ -22,8 +23,8 @@ fn php_loses_nothing_through_failovers() -> Result<()> {
     );
     let mut cluster = Cluster::of(3).start()?;
     let scene = Scene::of(&cluster, Clock::start());
-    let php =
-        Applications::start(&[Driver::Pdo; PHP_PROCESSES], &[Action::Transaction], &scene, 0, 1)?;
+    let (drivers, mix) = ([Driver::Pdo; PHP_PROCESSES], &[Action::Transaction]);
+    let php = Applications::start(&drivers, mix, &scene, &Slowness::default(), 0, 1)?;
     php.wait_for_writes()?;
     for _ in 0..FAILOVERS {
         let old = cluster.wait_writer()?;

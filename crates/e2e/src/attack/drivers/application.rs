@@ -28,7 +28,7 @@ pub const FULL_MIX: [Action; 9] = [
 /// The longest think time. An application is in a block most of the time, so that faults hit one.
 const THINK_MS_MAX: usize = 200;
 /// Query timeouts. The first expires during a failover, and the second outlasts most.
-const TIMEOUT_SECONDS: [u32; 2] = [1, 5];
+const TIMEOUT_SECONDS: [u64; 2] = [1, 5];
 /// How often a write is its connection's last. Closing reveals writes that were left uncommitted.
 const RECONNECT_PERMILLE: usize = 20;
 /// Pause before a login, so that applications do not flood a cluster that rejects them.
@@ -55,6 +55,8 @@ pub(super) struct History {
 pub(super) struct Application {
     program: Program,
     scene: Scene,
+    /// What lasting slowness adds to each timeout.
+    added_seconds: u64,
     random: Random,
     progress: Arc<Progress>,
     gateway: usize,
@@ -63,11 +65,27 @@ pub(super) struct Application {
 }
 
 impl Application {
-    pub(super) fn new(program: Program, scene: Scene, seed: u64, progress: Arc<Progress>) -> Self {
+    pub(super) fn new(
+        program: Program,
+        scene: Scene,
+        added: Duration,
+        seed: u64,
+        progress: Arc<Progress>,
+    ) -> Self {
         let mut random = Random::new(seed);
         let gateway = random.below(scene.gateways.len());
         let history = History::default();
-        Self { program, scene, random, progress, gateway, is_connected: false, history }
+        let added_seconds = added.as_secs_f64().ceil() as u64;
+        Self {
+            program,
+            scene,
+            added_seconds,
+            random,
+            progress,
+            gateway,
+            is_connected: false,
+            history,
+        }
     }
 
     /// Makes passes through `mix`, each in random order, until it is stopped or its program fails.
@@ -120,7 +138,7 @@ impl Application {
         std::thread::sleep(CONNECT_PAUSE);
         self.gateway = (self.gateway + 1) % self.scene.gateways.len();
         let address = self.scene.gateways[self.gateway].addr;
-        let timeout = self.random.pick(&TIMEOUT_SECONDS);
+        let timeout = self.random.pick(&TIMEOUT_SECONDS) + self.added_seconds;
         let request = format!("connect {} {} {timeout}", address.ip(), address.port());
         self.is_connected = self.ask(&request)? == Answer::Ok;
         Ok(())

@@ -4,13 +4,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 
 use super::client::{Client, Scene, number};
 use crate::limits;
 use crate::random::Random;
+use crate::slowness::Slowness;
 
 mod application;
 mod driver;
@@ -44,6 +45,7 @@ pub struct DriverReport {
 pub struct Applications {
     running: Vec<Running>,
     reader: Client,
+    pass_limit: Duration,
 }
 
 struct Running {
@@ -54,18 +56,22 @@ struct Running {
 }
 
 impl Applications {
-    /// Starts an application with its own tables for each entry of `drivers`.
+    /// Starts an application with its own tables for each entry of `drivers`. Their timeouts allow
+    /// for `slowness`.
     pub fn start(
         drivers: &[Driver],
         mix: &'static [Action],
         scene: &Scene,
+        slowness: &Slowness,
         round: usize,
         seed: u64,
     ) -> Result<Self> {
         let mut random = Random::new(seed);
         let strong = vec!["SET quorate.consistency = 'strong'".to_owned()];
         let reader = Client::new(scene, 0, strong, Random::new(seed));
-        let mut this = Self { running: Vec::new(), reader };
+        let pass_limit = limits::RECOVER + slowness.added_to_driver_passes();
+        let added = slowness.added_to_answer();
+        let mut this = Self { running: Vec::new(), reader, pass_limit };
         for (index, &driver) in drivers.iter().enumerate() {
             let table = format!("{driver}_{round}_{index}").replace('-', "_");
             let program = driver.command().and_then(|it| Program::start(it, &table, &scene.login));
@@ -77,8 +83,8 @@ impl Applications {
             })?;
             create_tables(&mut this.reader, &table)?;
             let progress = Arc::default();
-            let application =
-                Application::new(program, scene.clone(), random.number(), Arc::clone(&progress));
+            let (seed, shared) = (random.number(), Arc::clone(&progress));
+            let application = Application::new(program, scene.clone(), added, seed, shared);
             let thread = std::thread::spawn(move || application.run(mix));
             this.running.push(Running { driver, table, progress, thread });
         }
@@ -90,7 +96,7 @@ impl Applications {
     pub fn wait_for_writes(&self) -> Result<()> {
         let passes = |it: &Running| it.progress.clean_passes.load(Ordering::Relaxed);
         let before: Vec<_> = self.running.iter().map(passes).collect();
-        let deadline = Instant::now() + limits::RECOVER;
+        let deadline = Instant::now() + self.pass_limit;
         for (running, before) in self.running.iter().zip(before) {
             // `finish` reports why a program has ended.
             while passes(running) == before && !running.thread.is_finished() {
@@ -98,7 +104,7 @@ impl Applications {
                     Instant::now() < deadline,
                     "the writes of {} kept failing or waiting for {:?}",
                     running.driver,
-                    limits::RECOVER
+                    self.pass_limit
                 );
                 std::thread::sleep(limits::POLL);
             }

@@ -162,6 +162,9 @@ fn lineage(builder: Builder) -> Result<usize> {
     let scenario = Scenario::new("only a copy of the writer's own history counts as a copy");
     let mut cluster = builder.start()?;
     ensure!(cluster.wait_writer()? == "n1", "n1 does not write at first");
+    // PostgreSQL itself rejects a standby whose tail has left the fork's segment.
+    let begin_segment = "SELECT pg_switch_wal(); CREATE TABLE in_next_segment ()";
+    crate::backups::write(&cluster, begin_segment)?;
     cut_off_with_tail(&cluster, "n1")?;
     let new = cluster.wait_other_writer("n1")?;
     let third = if new == "n2" { "n3" } else { "n2" };

@@ -24,9 +24,11 @@ use tokio::time::sleep;
 use crate::context::Context;
 use crate::limits::{CONSUMERS_POLL, CONSUMERS_WAIT, READY_LAG_BYTES};
 
+/// A slot is also `active` while an SQL function uses it, as when Quorate advances a stream's slot.
 const SLOTS: &str = "
     SELECT json_build_object('name', slot_name, 'plugin', plugin, 'database', database, 'two_phase', two_phase,
-        'is_read', active, 'confirmed', confirmed_flush_lsn - '0/0', 'lag', greatest(pg_current_wal_lsn() - confirmed_flush_lsn, 0))
+        'is_read', EXISTS (SELECT FROM pg_stat_replication WHERE pid = active_pid AND state <> 'startup'),
+        'confirmed', confirmed_flush_lsn - '0/0', 'lag', greatest(pg_current_wal_lsn() - confirmed_flush_lsn, 0))
     FROM pg_replication_slots WHERE confirmed_flush_lsn IS NOT NULL AND NOT temporary";
 
 /// Commits, so that consumers can pass the position. It lies after the commits that the snapshot sees.

@@ -1,5 +1,7 @@
 //! An upgrade takes streams, slots and subscriptions along.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use anyhow::{Result, ensure};
 use quorate_e2e::{Cluster, Scenario, check, limits, local, needs};
 
@@ -30,6 +32,28 @@ fn wait_unread(cluster: &Cluster, stream: &str) -> Result<()> {
         format!("SELECT bool_or(active) FROM pg_replication_slots WHERE slot_name ~ '{stream}'");
     cluster.wait_until(limits::RECOVER, "the stream has no consumer", || {
         (local::one(&socket, &is_read).ok()? == "f").then_some(())
+    })
+}
+
+/// Keeps a stream's slot active without a consumer, as Quorate does for a moment when it advances it.
+fn while_advanced(cluster: &Cluster, stream: &str, act: impl FnOnce() -> Result<()>) -> Result<()> {
+    let socket = cluster.node("n1")?.socket_dir();
+    let advance = format!(
+        "SET log_min_messages = fatal;
+         SELECT count(pg_replication_slot_advance(slot_name, confirmed_flush_lsn))
+         FROM pg_replication_slots, generate_series(1, 500) WHERE slot_name ~ '{stream}'"
+    );
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                // It fails while Quorate itself has the slot.
+                let _ = local::query(&socket, &advance);
+            }
+        });
+        let result = act();
+        is_done.store(true, Ordering::Relaxed);
+        result
     })
 }
 
@@ -64,11 +88,10 @@ fn consumers_and_a_subscription_continue_there_and_back() -> Result<()> {
         &["stream", "read", "search", "--no-follow", "--output", &file.to_string_lossy()],
     )?;
     wait_unread(&cluster, "search")?;
-    cluster.refuses(
-        "n1",
-        &["upgrade", "switch"],
-        &["stream search cannot continue", "--accept-gaps"],
-    )?;
+    while_advanced(&cluster, "search", || {
+        let words = ["stream search cannot continue", "--accept-gaps"];
+        cluster.refuses("n1", &["upgrade", "switch"], &words)
+    })?;
     let mut reader = Reader::start(&cluster, "n2", "search", &file)?;
     write(&cluster, "INSERT INTO workload VALUES (-2, 0)")?;
     reader.check(&cluster, &["workload"])?;

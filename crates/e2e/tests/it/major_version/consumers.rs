@@ -37,18 +37,21 @@ fn wait_unread(cluster: &Cluster, stream: &str) -> Result<()> {
 
 /// Keeps a stream's slot active without a consumer, as Quorate does for a moment when it advances it.
 fn while_advanced(cluster: &Cluster, stream: &str, act: impl FnOnce() -> Result<()>) -> Result<()> {
-    let socket = cluster.node("n1")?.socket_dir();
-    let advance = format!(
+    let mut login = tokio_postgres::Config::new();
+    login.host_path(cluster.node("n1")?.socket_dir()).user("postgres").dbname("postgres");
+    let sql = format!(
         "SET log_min_messages = fatal;
          SELECT count(pg_replication_slot_advance(slot_name, confirmed_flush_lsn))
-         FROM pg_replication_slots, generate_series(1, 500) WHERE slot_name ~ '{stream}'"
+         FROM pg_replication_slots, generate_series(1, 20000) WHERE slot_name ~ '{stream}'"
     );
+    let advance = || local::run(&login, &sql, limits::LOCAL_QUERY);
+    // It fails while Quorate itself has the slot.
+    cluster.wait_until(limits::RECOVER, "the slot can be advanced", || advance().ok())?;
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !is_done.load(Ordering::Relaxed) {
-                // It fails while Quorate itself has the slot.
-                let _ = local::query(&socket, &advance);
+                let _ = advance();
             }
         });
         let result = act();

@@ -10,6 +10,7 @@ use crate::backups::write;
 use crate::common::{flows, patient};
 use crate::streams::readers::{Reader, Recvlogical, create_stream};
 use crate::subscriptions::{Publisher, shop};
+use crate::users_objects::as_superuser;
 
 const KEYED: &str = "ALTER TABLE workload ADD PRIMARY KEY (id)";
 
@@ -37,14 +38,12 @@ fn wait_unread(cluster: &Cluster, stream: &str) -> Result<()> {
 
 /// Keeps a stream's slot active without a consumer, as Quorate does for a moment when it advances it.
 fn while_advanced(cluster: &Cluster, stream: &str, act: impl FnOnce() -> Result<()>) -> Result<()> {
-    let mut login = tokio_postgres::Config::new();
-    login.host_path(cluster.node("n1")?.socket_dir()).user("postgres").dbname("postgres");
     let sql = format!(
         "SET log_min_messages = fatal;
          SELECT count(pg_replication_slot_advance(slot_name, confirmed_flush_lsn))
          FROM pg_replication_slots, generate_series(1, 20000) WHERE slot_name ~ '{stream}'"
     );
-    let advance = || local::run(&login, &sql, limits::LOCAL_QUERY);
+    let advance = || as_superuser(cluster, "n1", &sql);
     // It fails while Quorate itself has the slot.
     cluster.wait_until(limits::RECOVER, "the slot can be advanced", || advance().ok())?;
     let is_done = AtomicBool::new(false);

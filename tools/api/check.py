@@ -351,7 +351,7 @@ def equip(args: argparse.Namespace, writer: Node) -> None:
             sys.exit(f"the cluster has no backup after {RECOVERY_SECONDS} s")
         time.sleep(1)
     tomorrow = int(time.time() + 86400) * 1000
-    set_example(args, "/api/backups/keep", backup=backups[0]["id"], until=tomorrow)
+    set_example(args, "/api/backups/keep", backup=backups[0]["record"]["id"], until=tomorrow)
     slot = next(iter(writer.get("/api/config")[-1]["document"]["slots"]))
     set_example(args, "/api/slots/lag", name=slot, node=writer.name)
 

@@ -33,13 +33,18 @@ pub struct Regress {
     port: u16,
 }
 
-/// Tests that differ by design, and why. Any other difference is a defect.
+/// Tests that differ by design, and why. Any other difference is a defect, except in
+/// [`BY_CONNECTION`].
 const BY_DESIGN: [(&str, &str); 4] = [
     ("guc", "a shared connection shows other clients' settings and the gateway's statements"),
     ("stats", "PostgreSQL counts connections, which sessions share"),
     ("subscription", "synchronous_commit has a minimum in the cluster document"),
     ("temp", "the demo's servers allow no prepared transactions"),
 ];
+
+/// Tests that list all prepared statements. They differ only if the pool gives them a connection on
+/// which the gateway has prepared its own.
+const BY_CONNECTION: [&str; 2] = ["prepare", "sysviews"];
 
 /// The version whose tests [`BY_DESIGN`] describes, and whose summary [`judge`] reads.
 const MAJOR: u32 = 15;
@@ -165,7 +170,8 @@ fn make(source: &Path) -> Result<()> {
     run(&["sh", "-c", script, "sh", &dir], &[])
 }
 
-/// Prints a summary, and fails unless exactly the tests in [`BY_DESIGN`] differ.
+/// Prints a summary, and fails unless exactly the tests in [`BY_DESIGN`] differ, and any of those
+/// in [`BY_CONNECTION`].
 fn judge(summary: &str, diffs: &Path) -> Result<()> {
     let lines = || summary.lines().filter(|line| line.contains(" ... "));
     let name = |line: &str| {
@@ -177,8 +183,13 @@ fn judge(summary: &str, diffs: &Path) -> Result<()> {
     for (test, why) in BY_DESIGN.iter().filter(|(test, _)| failed.iter().any(|f| f == test)) {
         println!("  {test} differs by design: {why}");
     }
+    let (by_connection, others): (Vec<_>, Vec<_>) =
+        failed.iter().partition(|test| BY_CONNECTION.contains(&test.as_str()));
+    for test in by_connection {
+        println!("  {test} differs on a connection that has the gateway's prepared statements");
+    }
     let defects: Vec<_> =
-        failed.iter().filter(|f| BY_DESIGN.iter().all(|(test, _)| test != f)).collect();
+        others.into_iter().filter(|f| BY_DESIGN.iter().all(|(test, _)| test != f)).collect();
     ensure!(lines().count() > 0, "no test ran");
     ensure!(defects.is_empty(), "{defects:?} differ, which is a defect: see {}", diffs.display());
     let excused = BY_DESIGN.iter().map(|(test, _)| *test);
@@ -201,6 +212,9 @@ mod tests {
         let other = "     numeric                      ... FAILED     3073 ms\n";
         assert!(judge(&[ok, known].concat(), diffs).is_ok());
         assert!(judge(&[ok, known, other].concat(), diffs).is_err());
+        let by_connection = "     sysviews                     ... FAILED     3073 ms\n";
+        assert!(judge(&[ok, known, by_connection].concat(), diffs).is_ok());
+        assert!(judge(&[ok, known, by_connection, other].concat(), diffs).is_err());
         assert!(judge("", diffs).is_err());
     }
 }

@@ -5,6 +5,7 @@ import json
 import os
 import re
 from collections import Counter
+from datetime import datetime
 
 import schemathesis
 
@@ -16,12 +17,21 @@ WAITING = ["/api/restart", "/api/remove"]
 counted = Counter()
 
 
+def is_impossible(backup: str) -> bool:
+    """Whether a name has a backup's pattern, which cannot say that the date must exist."""
+    if not re.fullmatch(r"[0-9]{8}T[0-9]{6}Z", backup):
+        return False
+    try:
+        return datetime.strptime(backup, "%Y%m%dT%H%M%S%z").year < 1970
+    except ValueError:
+        return True
+
+
 @schemathesis.hook
 def before_call(context, case, kwargs):
     if not isinstance(case.body, dict):
         return
-    # A pattern cannot say that the date in a backup's name must exist.
-    if re.fullmatch(r"[0-9]{8}T[0-9]{6}Z", str(case.body.get("backup"))):
+    if is_impossible(str(case.body.get("backup"))):
         case.body["backup"] = "20261221T023000Z"
     if case.operation.path not in WAITING:
         return

@@ -76,7 +76,7 @@ pub struct Copied {
 ///
 /// # Errors
 /// [`Error::Server`] when PostgreSQL ends the copy, as it does when a standby is promoted, and
-/// [`Error::BadPages`]. The files stored so far are removed.
+/// [`Error::BadPages`]. The files stored so far are removed. [`Error::NameTaken`] changes nothing.
 pub async fn copy(
     pg_socket: &Path,
     user: &str,
@@ -86,23 +86,28 @@ pub async fn copy(
     options: CopyOptions,
     progress: impl FnMut(u64, u64),
 ) -> Result<Copied, Error> {
-    let begun = to_json(&BTreeMap::from([("node", node)]));
-    let name = plain_name(&Object::Begun(id));
     let here = Arc::clone(&store);
-    apart(move || {
-        // A clock that was set back may repeat the name of a whole backup, which a failure would remove.
-        if !here.list(&format!("backup/{id}"))?.is_empty() {
-            return Err(StoreError::Conflict { place: here.place(&name) }.into());
-        }
-        Ok(here.create(&name, &begun)?)
-    })
-    .await?;
+    apart(move || claim_name(&*here, id, node)).await?;
     let copied = receive(pg_socket, user, Arc::clone(&store), (id, node), options, progress).await;
     if copied.is_err() {
         // Retention removes any leftovers.
         let _ = apart(move || remove(&*store, id)).await;
     }
     copied
+}
+
+/// Reserves a backup's name. Two nodes that begin in the same second choose the same one.
+fn claim_name(store: &dyn Store, id: BackupId, node: NodeId) -> Result<(), Error> {
+    let taken = Error::NameTaken { id: id.to_string() };
+    // A clock that was set back may repeat the name of a whole backup, which a failure would remove.
+    if !store.list(&format!("backup/{id}"))?.is_empty() {
+        return Err(taken);
+    }
+    let begun = to_json(&BTreeMap::from([("node", node)]));
+    match store.create(&plain_name(&Object::Begun(id)), &begun) {
+        Err(StoreError::Conflict { .. }) => Err(taken),
+        created => Ok(created?),
+    }
 }
 
 impl Copied {
@@ -520,5 +525,21 @@ mod tests {
         for wrong in [&b""[..], b"n../x.tar\0\0", b"nbase.tar", b"x"] {
             assert!(parse(wrong).is_err());
         }
+    }
+
+    #[test]
+    fn a_second_backup_in_one_second_blames_no_copy_of_the_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("c1")).unwrap();
+        let store = crate::open(dir.path().to_str().unwrap(), "c1", &crate::Access::default());
+        let store = store.unwrap();
+        let claim = |at, node: &str| claim_name(&*store, BackupId::at(at), node.parse().unwrap());
+        claim(60, "n1").unwrap();
+        for node in ["n1", "n2"] {
+            let error = claim(60, node).unwrap_err();
+            assert!(matches!(error, Error::NameTaken { .. }), "{error}");
+            assert_eq!(error.retry(), crate::Retry::Backoff);
+        }
+        claim(61, "n2").unwrap();
     }
 }

@@ -171,6 +171,12 @@ pub enum Error {
         /// The kind of damage.
         reason: String,
     },
+    /// Another backup has the name of the one that was to begin.
+    #[error("another backup began in the same second, and has the name {id}")]
+    NameTaken {
+        /// The name.
+        id: String,
+    },
     /// The archive lacks WAL that a backup needs.
     #[error("the archive has no WAL from {from} on, and the backup needs WAL up to {to}")]
     WalMissing {
@@ -376,7 +382,8 @@ impl Error {
             Self::BadPages { .. } => Retry::Operator,
             Self::Foreign { .. } | Self::Occupied { .. } | Self::Combine { .. } => Retry::Operator,
             Self::Damaged { .. } | Self::ChainBroken { .. } => Retry::Never,
-            Self::WalMissing { .. }
+            Self::NameTaken { .. }
+            | Self::WalMissing { .. }
             | Self::Abandoned { .. }
             | Self::NoWal { .. }
             | Self::Io { .. } => Retry::Backoff,
@@ -399,6 +406,9 @@ impl Error {
             Self::Foreign { .. } => "Set archive.to to another directory.",
             Self::Damaged { .. } => {
                 "Use another backup, take a new full one now, and check the archive's storage."
+            }
+            Self::NameTaken { .. } => {
+                "Try again if `quorate backup list` does not show the backup that you need."
             }
             Self::WalMissing { .. } => {
                 "Use another backup or take a new one if the archive does not catch up within \

@@ -8,6 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Starts a job in a session of its own, and kills it if the runner dies.
 ///
@@ -86,6 +87,7 @@ impl Ended {
 
 /// Starts the jobs in this order, at most `at_once` at a time, and prints a line when one ends.
 pub fn run(jobs: Vec<Job>, at_once: usize) -> Result<Vec<Ended>> {
+    raise_open_files()?;
     let all = jobs.len();
     let waiting = Mutex::new(VecDeque::from(jobs));
     let ended = Mutex::new(Vec::with_capacity(all));
@@ -113,6 +115,13 @@ pub fn run(jobs: Vec<Job>, at_once: usize) -> Result<Vec<Ended>> {
         workers.into_iter().try_for_each(join)
     })?;
     Ok(ended.into_inner().unwrap_or_else(PoisonError::into_inner))
+}
+
+/// A user's shell often allows 1024 open files, which is too few for tests with many clients.
+fn raise_open_files() -> Result<()> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
+        .context("cannot raise the limit of open files")
 }
 
 fn run_one(job: Job) -> Result<Ended> {

@@ -18,6 +18,7 @@ use quorate_gateway::{
     Verdict, View, World, Writer,
 };
 use quorate_replication::{Ceiling, Commits};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::{Semaphore, watch};
 use tokio_postgres::{Client, NoTls};
 
@@ -344,6 +345,13 @@ async fn shared() -> Result<Arc<Server>> {
     Ok(new)
 }
 
+/// A stopped gateway keeps a few descriptors of its runtime, and this program starts hundreds. That
+/// exceeds the 1024 open files that a user's shell often allows.
+fn raise_open_files() -> Result<()> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    Ok(setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?)
+}
+
 fn rule(role: &str, action: Action) -> AccessRule {
     AccessRule {
         database: vec!["*".into()],
@@ -407,6 +415,7 @@ impl Door {
         wanted: Wanted,
         tls: Option<Tls>,
     ) -> Result<Door> {
+        raise_open_files()?;
         let (admin, database) = database(&server).await?;
         let gate = Arc::new(Gate::new());
         gate.open(TERM);

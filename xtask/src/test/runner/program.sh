@@ -20,6 +20,7 @@ case $name in
     failover) fail_once "no write was acknowledged for 60s" ;;
     on_18) [ "$QUORATE_E2E_POSTGRES_NEW" = /18/bin ] || fail "this test needs pg18" ;;
     sabotaged) [ -n "$QUORATE_SABOTAGE_BIN" ] || fail "this test needs sabotage" ;;
+    many_files) [ "$(ulimit -Sn)" = "$(ulimit -Hn)" ] || fail "Too many open files" ;;
     crash) exit 134 ;;
 esac
 echo "test $name ... ok <1.000s>"

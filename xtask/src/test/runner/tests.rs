@@ -1,6 +1,7 @@
 //! Runs the runner with `program.sh` in place of a test program.
 
 use anyhow::anyhow;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::*;
 use crate::setup::{Unavailable, root};
@@ -51,6 +52,13 @@ fn a_skipped_test_is_counted_and_named_with_its_reason() {
          e2e: old\n1 passed, 0 failed, 2 skipped",
     );
     assert!(!trial.dir.join("failures").exists());
+}
+
+#[test]
+fn a_test_may_open_more_files_than_the_shell() {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: Some(1024), maximum }).unwrap();
+    Trial::new(Run::default()).check(&[("many_files", None)], "1 passed, 0 failed, 0 skipped");
 }
 
 #[test]

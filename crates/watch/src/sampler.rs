@@ -48,11 +48,18 @@ pub(crate) async fn run(shared: Arc<Shared>, mut questions: mpsc::Receiver<Quest
 #[derive(Default)]
 struct Connection {
     session: Option<Session>,
+    /// The count of renewals of Quorate's sessions, when it was last read.
+    renewals: u64,
     rejected: Option<(Instant, Failure)>,
 }
 
 impl Connection {
     async fn session(&mut self, shared: &Shared) -> Result<&Session, Failure> {
+        let renewals = shared.server.admin.renewals();
+        let is_outdated = std::mem::replace(&mut self.renewals, renewals) != renewals;
+        if let Some(outdated) = self.session.take_if(|_| is_outdated) {
+            outdated.close().await;
+        }
         if let Some(session) = self.session.take().filter(|it| !it.is_closed()) {
             return Ok(self.session.insert(session));
         }

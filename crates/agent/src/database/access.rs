@@ -23,7 +23,7 @@ impl Database {
             tokio::time::sleep(ACCESS_EVERY).await;
             if matches!(self.probes.fact(), Server::Standby | Server::Writer(_)) {
                 // `quorate status` reports statements that keep failing.
-                let _ = Box::pin(self.admin.renew_logged_session()).await;
+                let _ = Box::pin(self.admin.renew_logged_sessions()).await;
                 self.open_connections().await;
             }
         }

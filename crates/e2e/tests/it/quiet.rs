@@ -6,6 +6,8 @@ use anyhow::{Result, ensure};
 use quorate_e2e::cluster::Node;
 use quorate_e2e::{Cluster, Scenario, limits, local};
 
+use crate::carried;
+
 const LOG_ALL: &str = "[postgresql]
 log_statement = 'all'
 log_duration = 'on'
@@ -48,14 +50,21 @@ fn only_the_statements_of_clients_are_logged() -> Result<()> {
     let cluster = Cluster::of(2).start()?;
     let writer = cluster.node(&cluster.wait_writer()?)?;
     cluster.apply(writer.name(), LOG_ALL)?;
+    // With a slot to carry, each node keeps one more session.
+    as_superuser(writer, "SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')")?;
+    carried::adopt(&cluster, writer.name(), "cdc", &[])?;
+    carried::wait_stage(&cluster, writer.name(), "cdc", "ready")?;
     as_superuser(writer, "ALTER ROLE quorate SET log_statement = 'all'")?;
     let reconnect = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
-                     WHERE application_name = 'quorate agent' AND state = 'idle'";
+                     WHERE application_name IN ('quorate agent', 'quorate watch') AND state = 'idle'";
     for node in cluster.nodes() {
         cluster.wait_until(limits::RECOVER, "Quorate's queries are logged", || {
             as_superuser(node, reconnect).ok()?;
             std::thread::sleep(Duration::from_secs(1));
             log(node).contains("quorate_probe").then_some(())
+        })?;
+        cluster.wait_until(limits::RECOVER, "the samples of sessions are logged", || {
+            log(node).contains("EXECUTE sample").then_some(())
         })?;
     }
 

@@ -142,17 +142,7 @@ impl Admin {
         let grants: String = lost.iter().filter_map(grant).collect();
         superuser.ask("restore the privileges of role quorate", &grants).await?;
         superuser.ask("keep role quorate out of the log", &statement_log::set()).await?;
-        for pool in [
-            &self.vitals,
-            &self.flushes,
-            &self.questions,
-            &self.marker,
-            &self.slow,
-            &self.logins,
-            &self.snapshots,
-        ] {
-            pool.renew();
-        }
+        self.renew_sessions();
         Ok(match (database, open, role && rights) {
             (false, ..) => Some("the database postgres was missing: Quorate recreated it"),
             (_, false, _) => Some(

@@ -35,6 +35,7 @@ mod unlogged;
 mod validation_query;
 mod wraparound;
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -94,6 +95,7 @@ pub struct Admin {
     login_permits: Semaphore,
     superuser: Superuser,
     failures: Failures,
+    renewals: AtomicU64,
 }
 
 /// A role that logs in, as PostgreSQL describes it. The verifier is a secret.
@@ -139,6 +141,7 @@ impl Admin {
             flushes: pool(false).shared(),
             superuser,
             failures,
+            renewals: AtomicU64::default(),
             login_permits: Semaphore::new(LOGIN_QUESTIONS_MAX),
             options,
         }
@@ -223,6 +226,21 @@ impl Admin {
             pool.warm().await?;
         }
         Ok(())
+    }
+
+    /// Makes all kept sessions log in again, because only a login reads the settings of their role.
+    fn renew_sessions(&self) {
+        let Self { vitals, marker, flushes, questions, slow, logins, snapshots, .. } = self;
+        for pool in [vitals, marker, flushes, questions, slow, logins, snapshots] {
+            pool.renew();
+        }
+        self.renewals.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// How often Quorate's sessions were renewed. A caller that keeps a session of its own replaces it
+    /// when this changes.
+    pub fn renewals(&self) -> u64 {
+        self.renewals.load(Ordering::Relaxed)
     }
 
     /// Commits an empty transaction that has an id, without waiting for standbys. Standbys that

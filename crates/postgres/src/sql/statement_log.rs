@@ -19,6 +19,11 @@ pub(super) const OFF: [(&str, &str); 5] = [
 const NAMES: &str = "ARRAY(SELECT split_part(unnest(setconfig), '=', 1) FROM pg_db_role_setting \
      WHERE setdatabase = 0 AND setrole = to_regrole('quorate'))";
 
+/// The same for its settings in the session's database, which take precedence.
+const NAMES_IN_DATABASE: &str = "ARRAY(SELECT split_part(unnest(setconfig), '=', 1) \
+     FROM pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase \
+     WHERE datname = current_database() AND setrole = to_regrole('quorate'))";
+
 /// An expression: whether the role has a value for each parameter.
 pub(super) fn is_set() -> String {
     format!("{NAMES} @> '{{{}}}'", OFF.map(|(name, _)| name).join(","))
@@ -35,19 +40,21 @@ pub(crate) fn set() -> String {
 }
 
 impl Admin {
-    /// Replaces a session that is logged only because it is older than the role's settings.
+    /// Replaces all sessions if one is logged only because it is older than the role's settings.
     ///
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`].
-    pub async fn renew_logged_session(&self) -> Result<(), Error> {
+    pub async fn renew_logged_sessions(&self) -> Result<(), Error> {
         let is_outdated = OFF.map(|(name, value)| {
-            format!("'{name}={value}' = ANY (rolconfig) AND current_setting('{name}') <> '{value}'")
+            format!(
+                "'{name}={value}' = ANY (rolconfig) AND current_setting('{name}') <> '{value}' \
+                 AND '{name}' <> ALL ({NAMES_IN_DATABASE})"
+            )
         });
         let is_outdated = is_outdated.join(" OR ");
         let sql = format!("SELECT FROM pg_roles WHERE rolname = session_user AND ({is_outdated})");
         if !self.questions.ask("list settings of role quorate", &sql).await?.rows.is_empty() {
-            self.vitals.renew();
-            self.questions.renew();
+            self.renew_sessions();
         }
         Ok(())
     }

@@ -53,6 +53,28 @@ async fn sessions_still_log_in_and_a_writer_restores_access() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn sessions_are_renewed_only_if_a_new_one_would_not_be_logged() {
+    let root = directory();
+    let node = node(root.path(), "a").await;
+    node.start().await;
+    node.promote(2).await;
+    let off = "ALTER ROLE quorate SET log_statement = 'none'";
+    let on_here = "ALTER ROLE quorate IN DATABASE postgres SET log_statement = 'all'";
+    for (change, renewals) in
+        [(String::new(), 0), (off.to_owned(), 1), (format!("{off}; {on_here}"), 0)]
+    {
+        node.sql("ALTER ROLE quorate SET log_statement = 'all'; SELECT 1").await;
+        let admin = Admin::new(Arc::clone(&node.options));
+        admin.warm().await.unwrap();
+        node.sql(&format!("{change}; SELECT 1")).await;
+        admin.renew_logged_sessions().await.unwrap();
+        admin.renew_logged_sessions().await.unwrap();
+        assert_eq!(admin.renewals(), renewals, "{change}");
+    }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_writer_restores_each_right_that_its_role_uses() {
     let root = directory();
     let node = node(root.path(), "a").await;

@@ -126,8 +126,11 @@ pub(super) async fn run(slots: Arc<Slots>, database: Arc<Database>) {
     let node = &slots.node;
     let mut standby = standby::Standby::default();
     let mut session = None;
+    let mut renewals = 0;
     loop {
         let next = quorate_tasks::tick(EVERY);
+        let before = std::mem::replace(&mut renewals, database.admin.renewals());
+        session = session.filter(|_| before == renewals);
         let state = node.parts.consensus.state();
         let (term, server) = (state.authority.term, database.probes.fact());
         let is_used = !state.document().slots.is_empty() || exists(&database.options).await;

@@ -8,7 +8,7 @@ use quorate_e2e::workload::Login;
 use quorate_e2e::{Builder, Cluster, Scenario, limits, local};
 use serde_json::Value;
 
-use crate::carried::{READY, adopt, wait_stage};
+use crate::carried::{READY, adopt, stages, wait_stage};
 use crate::slots::{session, slots};
 use crate::upgrade::install;
 
@@ -260,6 +260,10 @@ fn a_slot_of_the_last_release_survives_a_rolling_upgrade() -> Result<()> {
         shop.migrate(n)?;
         install(&mut shop.0, node, Binary::find()?)?;
     }
+    // The older writer saves nothing before its switchover, and does not wait for a standby's save.
+    shop.0.wait_until(READY, "an upgraded standby has saved the slot", || {
+        (stages(&shop.0, "n2", "cdc")?.get("n2")? == "ready").then_some(())
+    })?;
     shop.continues_on("n2")?;
     install(&mut shop.0, "n1", Binary::find()?)?;
     shop.migrate(2)?;

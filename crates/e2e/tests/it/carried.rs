@@ -37,7 +37,11 @@ fn make(session: &mut Session, name: &str) -> Result<String> {
 }
 
 /// The state of a slot on the standbys: `n2 ready n3 missing`.
-fn stages(cluster: &Cluster, node: &str, slot: &str) -> Option<BTreeMap<String, String>> {
+pub(crate) fn stages(
+    cluster: &Cluster,
+    node: &str,
+    slot: &str,
+) -> Option<BTreeMap<String, String>> {
     let report = cluster.command(node, &["slots"]).ok()?;
     let nodes = report["carried"][slot]["nodes"].as_object()?;
     let stage =

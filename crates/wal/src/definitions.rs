@@ -51,6 +51,7 @@ const RELATION: i8 = -2;
 const COLUMN: i8 = 7;
 const INDEX: i8 = 32;
 const FUNCTION: i8 = 45;
+const SEQUENCE: i8 = 59;
 const TYPE: i8 = 80;
 /// Support functions of indexes, casts, event triggers and operators.
 const UNNAMED_CODE: [i8; 4] = [5, 12, 26, 38];
@@ -79,6 +80,8 @@ struct Listed {
     relations: BTreeSet<u32>,
     /// Tables and sequences that were created or dropped, among numbers without a meaning.
     whole: BTreeSet<u32>,
+    /// Indexes and sequences, which have no row type.
+    typeless: BTreeSet<u32>,
     types: BTreeSet<u32>,
     code: BTreeSet<u32>,
     lacks_file: bool,
@@ -128,8 +131,7 @@ impl Definitions {
             let is_known = self.temporary.contains(&(listed.database, *oid));
             self.files[byte] & bit == 0 && (is_known || listed.whole.contains(oid))
         };
-        // A table has a row type and an array type.
-        listed.types.len() <= 2 * listed.relations.intersection(&listed.whole).count()
+        listed.has_only_row_types()
             && listed.code.is_empty()
             && !listed.lacks_file
             && listed.relations.iter().all(is_temporary)
@@ -154,6 +156,10 @@ impl Listed {
                     (&mut listed.whole, unhash(first_key))
                 }
                 INDEX => (&mut indexes, unhash(value)),
+                SEQUENCE => {
+                    listed.typeless.insert(unhash(value));
+                    continue;
+                }
                 TYPE => (&mut listed.types, unhash(value)),
                 FUNCTION => (&mut listed.code, unhash(value)),
                 _ if UNNAMED_CODE.contains(&kind) => (&mut listed.code, 0),
@@ -166,8 +172,20 @@ impl Listed {
             listed.database = listed.database.max(database);
         }
         // A new index comes and goes as a whole, and its table is listed, too.
-        listed.whole.extend(indexes);
+        listed.whole.extend(&indexes);
+        listed.typeless.extend(indexes);
         listed
+    }
+
+    /// Whether all types belong to tables that came or went. A table gets its OID right before its array
+    /// type and its row type. A TOAST table has neither, and its index follows it.
+    fn has_only_row_types(&self) -> bool {
+        let all = Vec::from_iter(self.relations.union(&self.types));
+        let is_table = |oid| self.whole.contains(oid) && !self.typeless.contains(oid);
+        let is_type = |oid| self.types.contains(oid);
+        let with_types =
+            all.windows(3).filter(|it| is_table(it[0]) && is_type(it[1]) && is_type(it[2]));
+        2 * with_types.count() == self.types.len()
     }
 }
 
@@ -210,6 +228,29 @@ mod tests {
         for (kind, magic) in [(45, 0xD110), (47, MAGIC_18)] {
             let found = Definitions::new().after(&commit(&[(kind, hash(70_001))]), magic);
             assert_eq!(found, Some((5, vec![70_001])));
+        }
+    }
+
+    #[test]
+    fn a_type_beside_a_temporary_table_is_a_change() {
+        let whole = |oid| [(RELATION, oid), (COLUMN, hash(oid) ^ hash(u32::MAX).rotate_left(8))];
+        let [toast, index, sequence] = [TABLE + 5, TABLE + 6, TABLE + 20];
+        let temporary = [
+            whole(TABLE),
+            [(TYPE, hash(TABLE + 1)), (TYPE, hash(TABLE + 4))],
+            whole(toast),
+            [(RELATION, index), (INDEX, hash(index))],
+            whole(sequence),
+            [(SEQUENCE, hash(sequence)); 2],
+        ];
+        let counts = |types: &[u32]| {
+            let mut list = temporary.concat();
+            list.extend(types.iter().map(|oid| (TYPE, hash(*oid))));
+            Definitions::new().after(&commit(&list), 0xD110).is_some()
+        };
+        assert!(!counts(&[]));
+        for types in [&[TABLE - 9][..], &[index + 1, index + 2], &[sequence + 1, sequence + 2]] {
+            assert!(counts(types), "{types:?}");
         }
     }
 

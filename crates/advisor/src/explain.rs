@@ -245,16 +245,10 @@ fn reads(status: &ClusterStatus, document: &Document) -> String {
     if !gateway.split {
         return "All reads go to the writer: gateway.split is off.".to_owned();
     }
-    let spares_writer =
-        !matches!(gateway.read_from, ReadFrom::Writer | ReadFrom::Prefer | ReadFrom::Nearest);
-    // If `read_from` names replicas, they must answer, but `strong` and `fresh` need the writer.
-    let level = match gateway.consistency {
-        Consistency::Strong if gateway.read_from == ReadFrom::Nearest => {
-            Consistency::ReadYourWrites
-        }
-        level if spares_writer => level.on_replicas(),
-        level => level,
-    };
+    let level = gateway.default_pool().consistency;
+    // At these two levels, the writer answers whatever `read_from` says.
+    let spares_writer = gateway.read_from.spares_writer()
+        && !matches!(level, Consistency::Strong | Consistency::Fresh);
     if gateway.read_from == ReadFrom::Writer || level == Consistency::Strong && replicas.is_empty()
     {
         return format!("Reads go to the writer and see all commits acknowledged so far. {free}");
@@ -433,6 +427,7 @@ fn worries(status: &ClusterStatus, document: &Document) -> Vec<String> {
                 .to_owned(),
         );
     }
+    worries.extend(document.gateway.weakened_promises());
     worries
 }
 

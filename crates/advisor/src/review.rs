@@ -4,6 +4,7 @@
 mod authority;
 mod backups;
 mod drills;
+mod extensions;
 mod follow;
 mod hosts;
 mod overlap;
@@ -14,6 +15,7 @@ mod unlogged;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use extensions::Extensions;
 pub use quorate_api::review::{Item, Verdict};
 use quorate_api::status::{AlertStatus, ClusterStatus, Member, Stage, is_heard, writes};
 use quorate_api::unlogged::UnloggedTables;
@@ -51,6 +53,8 @@ pub struct Facts<'a> {
     pub lowered: Option<Vec<String>>,
     /// The unlogged tables. `None` if no server has listed them.
     pub unlogged: Option<UnloggedTables>,
+    /// The extensions in C. `None` if this node's server has not listed them.
+    pub extensions: Option<Extensions>,
     /// Time of the last request for `/metrics`. `None` if there was none since this process
     /// started.
     pub scraped: Option<WallMillis>,
@@ -72,6 +76,7 @@ pub fn review(facts: &Facts<'_>) -> Vec<Item> {
     hosts::add(facts, &mut items);
     sizing::add(facts, &mut items);
     unlogged::add(facts, &mut items);
+    extensions::add(facts, &mut items);
     add_attested(facts, &mut items);
     follow::add(facts, &mut items);
     if facts.status.leader.is_none() {
@@ -204,6 +209,12 @@ fn lowered(facts: &Facts<'_>) -> Found {
         return refuted(
             format!("clients may set synchronous_commit = {}", floor.as_str()),
             "raise gateway.synchronous_commit_floor",
+        );
+    }
+    if facts.document.gateway.uses_direct() {
+        return unknown(
+            "clients of pools in the mode direct can lower synchronous_commit",
+            "check those applications, or choose another mode for their pools",
         );
     }
     let Some(lowered) = &facts.lowered else {

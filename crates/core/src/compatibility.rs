@@ -30,7 +30,10 @@ use crate::tables::TablesChange;
 use crate::upgrade::Upgrade;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 25;
+pub const FORMAT: u32 = 26;
+
+/// The first format that has the mode `direct`, and records choices in `gateway.chosen`.
+pub const CHOICES_FORMAT: u32 = 26;
 
 /// The first format whose pools can close a connection whose work is lost.
 pub const LOST_WORK_FORMAT: u32 = 21;
@@ -421,6 +424,16 @@ pub const FEATURES: &[Feature] = &[
         format: 25,
         name: "`defaults.overlap_flush` in the cluster document",
         is_used: |change| documents(change).iter().any(|d| d.defaults.overlap_flush),
+    },
+    Feature {
+        format: CHOICES_FORMAT,
+        name: "the mode `direct` of pools",
+        is_used: |change| documents(change).iter().any(|d| d.gateway.uses_direct()),
+    },
+    Feature {
+        format: CHOICES_FORMAT,
+        name: "`gateway.chosen`",
+        is_used: |change| documents(change).iter().any(|d| !d.gateway.chosen.is_empty()),
     },
 ];
 

@@ -1,6 +1,6 @@
 //! Section `gateway` of the cluster document: the settings of all gateways.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use schemars::JsonSchema;
@@ -14,11 +14,14 @@ use crate::role::Role;
 
 pub mod access;
 mod certificates;
+mod choices;
 mod cut_off;
+pub mod extensions;
 pub mod ldap;
 mod pool;
 
 pub use certificates::TlsVersion;
+pub use choices::Choice;
 pub use cut_off::{CutOffWatch, Obstacle, OwnFacts};
 pub use pool::{OnLostWork, Pool, PoolMode, PoolRule, PoolSpec};
 
@@ -83,6 +86,19 @@ impl Consistency {
     #[must_use]
     pub fn on_replicas(self) -> Self {
         if matches!(self, Self::Strong | Self::Fresh) { Self::ReadYourWrites } else { self }
+    }
+
+    /// The name in the cluster document.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Strong => "strong",
+            Self::Fresh => "fresh",
+            Self::ReadYourWrites => "read_your_writes",
+            Self::Monotonic => "monotonic",
+            Self::Causal => "causal",
+            Self::Bounded => "bounded",
+            Self::Eventual => "eventual",
+        }
     }
 
     /// Whether a read never sees less than earlier reads of its connection.
@@ -308,6 +324,10 @@ pub struct Gateway {
     /// Greatest number of clients on each gateway. Others get 53300. Default 10000, 1 to 1000000.
     /// Changes live. Present clients stay.
     pub clients_max: u32,
+    /// Settings whose values the operator has chosen, although they may also be defaults. Quorate
+    /// keeps this list itself.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub chosen: BTreeSet<Choice>,
     /// Settings of pools. Rules in `pools` can override them.
     pub pool: PoolSpec,
     /// Which clients may log in. The first matching rule decides. Without rules, every role logs in
@@ -351,6 +371,7 @@ impl Default for Gateway {
             log_statements: false,
             workers: 1,
             clients_max: 10_000,
+            chosen: BTreeSet::new(),
             pool: PoolSpec::default(),
             access: Vec::new(),
             maps: BTreeMap::new(),
@@ -406,6 +427,11 @@ impl Gateway {
         }
         for (at, rule) in self.pools.iter().enumerate() {
             rule.validate(&format!("gateway.pools[{at}]"), &mut problems);
+        }
+        for (field, _) in self.each_pool().filter(|(_, pool)| pool.has_unenforceable_limits()) {
+            let problem = "the mode direct cannot enforce statement_timeout_ms, rows_max or \
+                           bytes_max: remove the limit, or set another mode in this rule";
+            problems.push(Invalid { field, problem: problem.to_owned() });
         }
         problems.extend(access::validate(self));
         for (name, directory) in &self.ldap {
@@ -463,6 +489,12 @@ impl Gateway {
             }
         }
         problems
+    }
+
+    /// Whether the section or one of its rules sets the mode `direct`.
+    pub fn uses_direct(&self) -> bool {
+        let mut of_rules = self.pools.iter().filter_map(|rule| rule.mode);
+        self.pool.mode == PoolMode::Direct || of_rules.any(|mode| mode == PoolMode::Direct)
     }
 
     /// Whether the section or one of its rules sets the level `fresh`.

@@ -18,6 +18,9 @@
 //!   `pool/fence.rs`; `relay/quorum_wait.rs`
 //! - Transactions and the state that they leave: `transaction/mod.rs` → `session/cleanup.rs` →
 //!   `session/checkout.rs`
+//! - Startup parameters and login triggers: `pool/demand.rs` → `pool/server/origin.rs`;
+//!   `worker/login_trigger.rs`
+//! - The mode `direct`: `listener/direct_login.rs` → `session/direct.rs`
 //! - What a statement can reach: `catalog/mod.rs` → `catalog/graph.rs`, `catalog/source.rs`; after
 //!   DDL, `wal/src/definitions.rs` → `replication/src/journal.rs` → `worker/catalog_reads.rs` →
 //!   `session/catalog_changes.rs`

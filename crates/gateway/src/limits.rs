@@ -223,6 +223,17 @@ pub const CALL_READ_MAX: usize = 2_000;
 /// them after the code has run; with more, it pins the client.
 pub const SETTINGS_IN_CODE_MAX: usize = 64;
 
+/// A client that a free connection suits passes others that came at most this many milliseconds earlier.
+/// That is about ten times as long as opening a connection takes.
+pub const OVERTAKE_MS: u64 = 50;
+
+/// Verified states of settings that an account remembers. With more, it forgets all.
+pub const SETTINGS_DIGESTS_MAX: usize = 4_096;
+
+/// Unnamed statements that a thread keeps, so that it need not classify them again. With
+/// [`SHARED_MAX`], that is at most 4 MB of text.
+pub const RECENT_STATEMENTS: usize = 256;
+
 /// Idle connections that are searched for one that has the client's settings.
 pub const SETTINGS_LOOK: usize = 4;
 

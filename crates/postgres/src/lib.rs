@@ -133,9 +133,9 @@ pub use segment_reader::{open_segment, read_seam};
 pub use settings_trial::Trial;
 pub use skipped_timelines::archive_skipped;
 pub use sql::{
-    Admin, Analyzed, Backend, Cancelled, DRILL, Dump, Ended as SlotEnded, HostCheck, HostSoftware,
-    KeptLog, Login, Marker, Probe, Promoted, Setting, Slot, Slots, StandbyPosition, Subscription,
-    UnloggedSearch, WalReceiver, from_hex, statement_as_hex,
+    Admin, Analyzed, Backend, Cancelled, DRILL, Dump, Ended as SlotEnded, ExtensionSearch,
+    HostCheck, HostSoftware, KeptLog, Login, Marker, Probe, Promoted, Setting, Slot, Slots,
+    StandbyPosition, Subscription, UnloggedSearch, WalReceiver, from_hex, statement_as_hex,
 };
 pub use staged_wal::StagedWal;
 pub use tablespaces::{base as tablespace_location, has_tablespaces};

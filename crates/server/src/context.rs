@@ -45,6 +45,8 @@ pub(crate) struct Api {
     pub scraped: Arc<Scraped>,
     /// The last search for unlogged tables on the local server.
     pub unlogged: Arc<Memo<UnloggedTables>>,
+    /// The same for extensions in C.
+    pub extensions: Arc<Memo<quorate_advisor::review::Extensions>>,
     /// The subsystems.
     pub subsystems: Subsystems,
 }

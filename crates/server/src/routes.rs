@@ -13,7 +13,8 @@ mod drain;
 pub(crate) mod drills;
 mod logs;
 mod scrape;
-pub(crate) mod unlogged;
+pub(crate) mod searches;
+mod unlogged;
 mod validation;
 
 use axum::Router;

@@ -99,6 +99,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
         door: gateway.door(),
         scraped,
         unlogged: Arc::default(),
+        extensions: Arc::default(),
         subsystems: Arc::clone(&subsystems),
     };
     if let Ok(pools) = api.subsystem::<crate::subsystems::pools::Pools>() {

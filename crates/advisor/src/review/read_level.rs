@@ -23,8 +23,7 @@ pub(super) fn add(facts: &Facts<'_>, items: &mut Vec<Item>) {
 /// Whether the writer answers the reads of clients that choose nothing.
 fn is_by_writer(facts: &Facts<'_>) -> bool {
     let gateway = &facts.document.gateway;
-    let is_strong =
-        gateway.consistency == Consistency::Strong && gateway.read_from == ReadFrom::Prefer;
+    let is_strong = gateway.default_pool().consistency == Consistency::Strong;
     is_strong || gateway.read_from == ReadFrom::Writer || !gateway.split
 }
 
@@ -33,7 +32,7 @@ fn level(facts: &Facts<'_>) -> Found {
     let gateway = &facts.document.gateway;
     if is_by_writer(facts) {
         proved("by default, the writer answers all reads")
-    } else if gateway.consistency == Consistency::Fresh && !gateway.read_from.spares_writer() {
+    } else if gateway.consistency == Consistency::Fresh {
         proved(
             "by default, a replica answers a read only after it has replayed all earlier commits",
         )

@@ -77,7 +77,17 @@ const NO_VALIDATIONS: &BTreeMap<String, Validated> = &BTreeMap::new();
 /// Facts without drills, validations and requests for metrics.
 fn facts<'a>(status: &'a ClusterStatus, document: &'a Document) -> Facts<'a> {
     let (drills, validations, lowered, scraped) = (&[][..], NO_VALIDATIONS, None, None);
-    Facts { status, document, drills, validations, lowered, unlogged: None, scraped, at: AT }
+    Facts {
+        status,
+        document,
+        drills,
+        validations,
+        lowered,
+        unlogged: None,
+        extensions: None,
+        scraped,
+        at: AT,
+    }
 }
 
 /// The result of the query in [`careful`].
@@ -110,6 +120,7 @@ fn a_good_cluster_has_everything_proved() {
         validations: &ran(status.term, &Finding::True),
         lowered: Some(Vec::new()),
         unlogged: Some(UnloggedTables::default()),
+        extensions: Some(Extensions::default()),
         scraped: Some(AT - 15_000),
         at: AT,
     };
@@ -246,6 +257,7 @@ fn what_is_wrong_is_refuted() {
         validations: &BTreeMap::new(),
         lowered: Some(vec!["role app: off".to_owned()]),
         unlogged: None,
+        extensions: None,
         scraped: None,
         at: AT,
     };
@@ -425,7 +437,7 @@ fn items_about_reads_depend_on_the_gateway_settings() {
     assert_eq!(told(ReadFrom::Read, strong), [Verdict::Unknown, Verdict::Proved]);
     assert_eq!(told(ReadFrom::Replica, strong), [Verdict::Unknown; 2]);
     assert_eq!(told(ReadFrom::Prefer, Consistency::Fresh), [Verdict::Proved, Verdict::Unknown]);
-    assert_eq!(told(ReadFrom::Replica, Consistency::Fresh)[0], Verdict::Unknown);
+    assert_eq!(told(ReadFrom::Replica, Consistency::Fresh)[0], Verdict::Proved);
     assert_eq!(told(ReadFrom::Nearest, strong)[0], Verdict::Unknown, "that is read_your_writes");
 }
 
@@ -497,4 +509,23 @@ fn a_region_has_its_own_items() {
         verdicts(&items(Some(region)), Verdict::Refuted),
         ["region-streams", "region-clocks", "region-equal", "region-attention"]
     );
+}
+
+#[test]
+fn an_unknown_extension_is_listed_until_one_of_its_functions_is_declared() {
+    let mut document = careful();
+    let status = cluster(&document);
+    let item = |document: &Document, unread_databases| {
+        let functions = [("pg_variables", "pgv_set"), ("hstore", "hstore_in")];
+        let functions = functions.map(|(name, it)| (name.to_owned(), [it.to_owned()].into()));
+        let extensions = Some(Extensions { functions: functions.into(), unread_databases });
+        let items = review(&Facts { extensions, ..facts(&status, document) });
+        items.into_iter().find(|item| item.id == "extensions").unwrap()
+    };
+    let listed = item(&document, 0);
+    assert_eq!(listed.verdict, Verdict::Unknown);
+    assert!(listed.evidence.ends_with("in C: pg_variables"), "{}", listed.evidence);
+    document.gateway.stateful_functions.push("pgv_set".to_owned());
+    assert_eq!(item(&document, 0).verdict, Verdict::Proved);
+    assert_eq!(item(&document, 1).verdict, Verdict::Unknown);
 }

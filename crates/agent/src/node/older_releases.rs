@@ -1,5 +1,6 @@
 //! Keeps changes from members whose release cannot read them, as in a rolling upgrade.
 
+use quorate_core::NodeId;
 use quorate_core::compatibility;
 use quorate_core::state::Change;
 
@@ -23,5 +24,14 @@ impl Node {
         let asks_silent = !all_read_it && !matches!(change, Change::AllowUnfit { .. });
         let doubtful = heard.filter(|(_, status)| status.is_some() || asks_silent);
         compatibility::check(change, compatibility::FEATURES, doubtful)
+    }
+
+    /// Whether every member is known to read this format.
+    pub fn all_read(&self, format: u32) -> bool {
+        let reads = |name: &NodeId| {
+            *name == self.parts.me
+                || self.parts.health.status_of(*name).is_some_and(|it| it.format >= format)
+        };
+        self.parts.consensus.state().nodes.keys().all(reads)
     }
 }

@@ -17,6 +17,9 @@ pub enum PoolMode {
     Transaction,
     /// Until the client disconnects.
     Session,
+    /// The client gets a new connection to the writer, whose messages the gateway passes on
+    /// unchanged. It ends when the writer changes.
+    Direct,
 }
 
 /// What becomes of a client's connection if its work is lost with a server, or has an unknown outcome.
@@ -30,7 +33,8 @@ pub enum OnLostWork {
 }
 
 /// Settings of a pool. They change live: connections above a smaller `size` close once they are
-/// free, and a new `mode` applies from each client's next transaction on.
+/// free, and a new `mode` applies from each client's next transaction on. Only new clients begin or
+/// cease to be `direct`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 #[schemars(rename = "Pool")]
@@ -63,8 +67,8 @@ pub struct PoolSpec {
     /// limit. Up to a day.
     pub lifetime_ms: u64,
     /// Whether unnamed statements with the same text and types are prepared only once on a
-    /// connection. PostgreSQL then parses less for drivers that use no named statements. Default
-    /// on.
+    /// connection. PostgreSQL then parses less, but may use a generic plan that is far slower, and
+    /// keeps the results of `IMMUTABLE` functions. Default off.
     pub reuse_unnamed: bool,
     /// Prepared statements kept on each server connection. The least recently used one is dropped
     /// first. Default 500, up to 100000. 0: none.
@@ -87,7 +91,7 @@ impl Default for PoolSpec {
             waiting_max: 10_000,
             idle_ms: 600_000,
             lifetime_ms: 3_600_000,
-            reuse_unnamed: true,
+            reuse_unnamed: false,
             prepared_max: 500,
             on_lost_work: None,
         }
@@ -207,6 +211,8 @@ pub struct Pool {
     pub consistency: Consistency,
     /// The consistency level of clients that request replicas but no level.
     pub on_replicas: Consistency,
+    /// The level in the document, if `read_from` or `only_reads` implies the weaker `consistency`.
+    pub lowered_from: Option<Consistency>,
     /// Milliseconds that a statement may take.
     pub statement_timeout_ms: Option<u64>,
     /// Rows that a statement may return.
@@ -217,30 +223,60 @@ pub struct Pool {
     pub disabled: Option<String>,
 }
 
+impl Pool {
+    /// Whether the gateway would have to watch statements that it only passes on.
+    pub fn has_unenforceable_limits(&self) -> bool {
+        let limits = [self.statement_timeout_ms, self.rows_max, self.bytes_max];
+        self.is_direct() && limits.iter().any(Option::is_some)
+    }
+
+    /// Whether new clients get direct connections. Read-only clients never do.
+    pub fn is_direct(&self) -> bool {
+        self.spec.mode == PoolMode::Direct && self.only_reads.is_none()
+    }
+}
+
 impl Gateway {
     /// The settings for a database and a role. Each field comes from the first rule of `pools` that
     /// matches both and sets the field, otherwise from the section.
     pub fn pool_for(&self, database: &str, role: &str) -> Pool {
+        self.pool_with(|_, rule| rule.matches(database, role))
+    }
+
+    /// The settings for clients that match no rule.
+    pub fn default_pool(&self) -> Pool {
+        self.pool_with(|_, _| false)
+    }
+
+    /// The settings of the section and of each rule by itself, with their paths in the document.
+    pub fn each_pool(&self) -> impl Iterator<Item = (String, Pool)> {
+        let of_rule = |at| (format!("gateway.pools[{at}]"), self.pool_with(|index, _| index == at));
+        let section = ("gateway".to_owned(), self.default_pool());
+        std::iter::once(section).chain((0..self.pools.len()).map(of_rule))
+    }
+
+    fn pool_with(&self, applies: impl Fn(usize, &PoolRule) -> bool) -> Pool {
         let base = Pool {
             spec: self.pool.clone(),
             read_from: self.read_from,
             only_reads: None,
             consistency: self.consistency,
             on_replicas: self.consistency.on_replicas(),
+            lowered_from: None,
             statement_timeout_ms: None,
             rows_max: None,
             bytes_max: None,
             disabled: None,
         };
+        let rules = || self.pools.iter().enumerate().filter(|(at, rule)| applies(*at, rule));
         // From the last rule to the first, so that the first one overrides the others.
-        let rules = self.pools.iter().rev().filter(|rule| rule.matches(database, role));
-        let mut pool = rules.fold(base, |pool, rule| rule.over(pool));
-        let says = |rule: &PoolRule| rule.matches(database, role) && rule.only_reads.is_some();
-        let first = self.pools.iter().position(says);
-        pool.only_reads = first.filter(|at| self.pools[*at].only_reads == Some(true));
-        let is_nearest =
-            pool.read_from == ReadFrom::Nearest && pool.consistency != Consistency::Fresh;
-        if pool.only_reads.is_some() || pool.read_from.spares_writer() || is_nearest {
+        let mut pool = rules().rev().fold(base, |pool, (_, rule)| rule.over(pool));
+        let first = rules().find_map(|(at, rule)| Some((at, rule.only_reads?)));
+        pool.only_reads = first.and_then(|(at, only_reads)| only_reads.then_some(at));
+        let needs_replicas = pool.read_from.spares_writer() || pool.read_from == ReadFrom::Nearest;
+        let is_lowered = pool.only_reads.is_some() || needs_replicas && self.has_default_level();
+        if is_lowered && pool.consistency != pool.on_replicas {
+            pool.lowered_from = Some(pool.consistency);
             pool.consistency = pool.on_replicas;
         }
         // The two values may come from different rules.
@@ -250,12 +286,6 @@ impl Gateway {
 }
 
 impl PoolSpec {
-    /// Takes `on_lost_work` from the settings in force, unless it is set. Otherwise a file from before
-    /// that setting would silently make a cluster less safe.
-    pub fn keep_choice_of(&mut self, present: &Self) {
-        self.on_lost_work = self.on_lost_work.or(present.on_lost_work);
-    }
-
     pub(super) fn validate(&self, path: &str, problems: &mut Vec<Invalid>) {
         let ranges = [
             ("size", self.size.into(), 1, SIZE_TOP),
@@ -300,6 +330,7 @@ impl PoolRule {
             only_reads: pool.only_reads,
             consistency: rule.consistency.unwrap_or(pool.consistency),
             on_replicas: rule.consistency.unwrap_or(pool.on_replicas),
+            lowered_from: None,
             statement_timeout_ms: rule.statement_timeout_ms.or(pool.statement_timeout_ms),
             rows_max: rule.rows_max.or(pool.rows_max),
             bytes_max: rule.bytes_max.or(pool.bytes_max),

@@ -230,7 +230,7 @@ fn only_a_choice_changes_what_lost_work_does() {
     let text = r#"{"pools":[{"role":["old"],"on_lost_work":"error"}]}"#;
     let mut applied: Gateway = serde_json::from_str(text).unwrap();
     assert_eq!(applied.pool_for("shop", "app").spec.on_lost_work, None);
-    applied.pool.keep_choice_of(&Gateway::of_new_cluster().pool);
+    applied.keep_choices_of(&Gateway::of_new_cluster(), false);
     assert_eq!(applied.pool_for("shop", "app").spec.on_lost_work, Some(Close));
     assert_eq!(applied.pool_for("shop", "old").spec.on_lost_work, Some(Error));
 }

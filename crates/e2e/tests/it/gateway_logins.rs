@@ -1,4 +1,4 @@
-//! The logins that the gateway makes for itself.
+//! Login triggers, and the logins that the gateway makes for itself.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -35,5 +35,39 @@ fn the_gateways_own_logins_run_no_login_trigger() -> Result<()> {
     sleep(Duration::from_secs(2));
     let logins = client.value("SELECT count(*) FROM logins")?;
     ensure!(logins == "1", "{logins} logins ran the trigger");
+    Ok(())
+}
+
+#[test]
+#[ignore = "pg18"]
+fn a_login_triggers_settings_outlast_other_clients() -> Result<()> {
+    let cluster = Cluster::of(1).postgres_bin("n1", &needs::pg18()?).start()?;
+    cluster.apply("n1", "[gateway.pool]\nsize = 1")?;
+    session(&cluster, "n1")?.simple("CREATE DATABASE shop")?.ok()?;
+    let login = Login { database: "shop".to_owned(), ..cluster.login().clone() };
+    let gateway = cluster.node("n1")?.gateway();
+    let trigger = "CREATE FUNCTION choose() RETURNS event_trigger LANGUAGE plpgsql AS $$BEGIN
+            PERFORM set_config('app.tenant', 'acme', false);
+            SET work_mem = '7MB';
+        END$$;
+        CREATE EVENT TRIGGER choose ON login EXECUTE FUNCTION choose()";
+    Session::open(gateway, &login)?.simple(trigger)?.ok()?;
+    let console = Login { database: "quorate".to_owned(), ..login.clone() };
+    Session::open(gateway, &console)?.simple("RECONNECT")?.ok()?;
+    let shown = "SELECT concat_ws(' ', current_setting('app.tenant'), current_setting('work_mem'))";
+    for (sql, keeps) in [
+        ("SET search_path = other", true),
+        ("DO $$BEGIN END$$", true),
+        ("SET app.tenant = other", false),
+        ("RESET ALL", false),
+        ("DISCARD ALL", false),
+    ] {
+        let mut first = Session::open(gateway, &login)?;
+        first.simple(sql)?.ok()?;
+        let next = Session::open(gateway, &login)?.value(shown)?;
+        ensure!(next == "acme 7MB", "after another client's {sql}: {next}");
+        let own = first.value(shown)?;
+        ensure!((own == "acme 7MB") == keeps, "after its own {sql}: {own}");
+    }
     Ok(())
 }

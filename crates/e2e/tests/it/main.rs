@@ -43,6 +43,7 @@ mod from_archive;
 mod full_disk;
 mod gateway;
 mod gateway_logins;
+mod gateway_settings;
 mod half_dead;
 mod hangs;
 mod hardening;

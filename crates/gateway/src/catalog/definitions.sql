@@ -115,8 +115,9 @@ WITH own AS MATERIALIZED (
   UNION ALL SELECT inhrelid, usage || inhparent, usage, inhrelid::text
   FROM pg_inherits, unnest('{r,w}'::text[]) usage WHERE inhrelid :wanted
   UNION ALL SELECT 0, 'r' || oid, 'operator', oprname FROM operator WHERE NOT is_shared
-  UNION ALL SELECT 0, 'alter', 'trigger', evtfoid::text FROM pg_event_trigger
-  WHERE :unowned AND evtevent <> 'login'
+  UNION ALL SELECT 0, CASE evtevent WHEN 'login' THEN 'login' ELSE 'alter' END, 'trigger',
+    evtfoid::text
+  FROM pg_event_trigger WHERE :unowned
   UNION ALL SELECT 0, '', 'foreign', '' FROM pg_extension WHERE :unowned AND extname = 'citus'
   UNION ALL SELECT owner, usage, kind, value FROM part, LATERAL (
     SELECT CASE WHEN function >= 16384 THEN 'r' ELSE 'built in' END,

@@ -11,11 +11,13 @@ use foldhash::{HashMap, HashSet};
 use quorate_core::gateway::Gateway;
 
 use super::names::{Kind, Node, folded, is_any, mentions, words};
+use super::strings::Strings;
 use super::{Catalog, Code, Reach, trees};
 use crate::{is_sabotaged, limits};
 
 /// What `gateway.stateless_functions` rules out.
 const VOUCHED: Reach = Reach::UNLISTED
+    .union(Reach::SUSPECTED)
     .union(Reach::ANY_STATEMENT)
     .union(Reach::ANY_FUNCTION)
     .union(Reach::ANY_RELATION);
@@ -37,6 +39,8 @@ struct Definition {
     uses: Vec<(Node, Node)>,
     effects: Vec<(Node, Reach)>,
     settings: Vec<(Box<[u8]>, Node)>,
+    /// The user of what only the strings in its source name.
+    strings: Option<Node>,
     columns: Box<[u8]>,
     /// The operator vouches that this function keeps no state.
     is_stateless: bool,
@@ -122,8 +126,7 @@ impl Graph {
         let mut open: Vec<_> = definitions().flat_map(|it| &it.effects).copied().collect();
         let settings: BTreeSet<_> = definitions().flat_map(|it| &it.settings).collect();
         for (name, node) in settings {
-            let is_exact = !name.contains(&0x7f);
-            if is_exact && catalog.settings.len() < limits::SETTINGS_IN_CODE_MAX {
+            if catalog.settings.len() < limits::SETTINGS_IN_CODE_MAX {
                 catalog.settings.insert(name.clone());
             } else if !catalog.settings.contains(name) {
                 open.push((*node, Reach::HIDDEN_SETTING));
@@ -138,7 +141,8 @@ impl Graph {
             let reach = *known;
             catalog.all |= reach;
             for (user, owner) in self.users_of(node) {
-                open.push((user, self.by_owner.get(owner).map_or(reach, |it| it.inherits(reach))));
+                let definition = self.by_owner.get(owner);
+                open.push((user, definition.map_or(reach, |it| it.inherits(user, reach))));
             }
         }
         catalog
@@ -153,6 +157,7 @@ impl Definition {
             [b'd', oid @ ..] => Kind::Default.of(oid),
             [b'r', oid @ ..] => Kind::Read.of(oid),
             b"alter" => Kind::AnyDdl.node(),
+            b"login" => Kind::AnyLogin.node(),
             _ => Kind::AnyQuery.node(),
         };
         let volatile = Reach::VOLATILE | Reach::WRITER_ONLY;
@@ -182,16 +187,16 @@ impl Definition {
                 self.uses.extend([(node, Kind::Read.of(value)), (write, Kind::Default.of(value))]);
             }
             b"columns" => self.columns = value.into(),
-            b"source" => self.add_source(node, &folded(value)),
+            b"source" => self.add_source(owner, node, &Strings::of(&folded(value))),
             b"foreign source" => {
                 // The variables that PL/Python, PL/Tcl, PL/Perl and PLV8 keep between calls.
                 let keeps =
                     words(value).any(|it| is_any(it.text, "GD SD global _SHARED globalThis"));
-                self.add_source(node, &value.to_ascii_lowercase());
+                self.add_source(owner, node, &Strings::all(&value.to_ascii_lowercase()));
                 self.effects.push((node, Reach::UNREAD));
                 self.effects.extend(keeps.then_some((node, Reach::OPAQUE)));
             }
-            b"settings" => self.add_source(node, &trees::settings(value)),
+            b"settings" => self.add_source(owner, node, &Strings::of(&trees::settings(value))),
             _ => self.effects.push(match kind {
                 b"built in" => (node, Reach::of_built_in(value)),
                 b"compiled" => (node, Reach::of_compiled(value)),
@@ -213,17 +218,30 @@ impl Definition {
         }
     }
 
-    fn add_source(&mut self, node: Node, text: &[u8]) {
+    fn add_source(&mut self, owner: &[u8], node: Node, strings: &Strings<'_>) {
         let mut code = Code::default();
-        code.read(text);
+        code.read(strings);
         self.effects.push((node, code.reach));
         self.uses.push((Kind::AnyFunction.node(), node));
         self.settings.extend(code.settings.into_iter().map(|name| (name, node)));
-        mentions(text, |used| self.uses.push((node, used)));
+        let mut by_code = HashSet::default();
+        mentions(&strings.code(), |used| _ = by_code.insert(used));
+        let quoted = Kind::Strings.of(owner);
+        mentions(strings.text(), |used| {
+            if by_code.contains(&used) {
+                self.uses.push((node, used));
+            } else {
+                self.strings = Some(quoted);
+                self.uses.extend([(quoted, used), (node, quoted)]);
+            }
+        });
     }
 
     /// The effects that it gets from something that it uses.
-    fn inherits(&self, mut reach: Reach) -> Reach {
+    fn inherits(&self, user: Node, mut reach: Reach) -> Reach {
+        if self.strings == Some(user) {
+            reach = reach.suspected();
+        }
         if self.is_stateless {
             reach -= VOUCHED;
         }

@@ -16,6 +16,7 @@ mod names;
 mod reach;
 pub(crate) mod shared;
 mod source;
+mod strings;
 #[cfg(test)]
 mod tests;
 pub(crate) mod texts;
@@ -30,6 +31,7 @@ pub(crate) use self::names::has_time_constant;
 use self::names::{Kind, Node, content, folded, is_any, joined, mentions, words};
 pub(crate) use self::reach::Reach;
 pub(crate) use self::source::{Code, changes_meaning};
+use self::strings::Strings;
 
 /// PostgreSQL's `FirstNormalObjectId`: lower OIDs are built in.
 pub(crate) const FIRST_USER_OID: u32 = 16_384;
@@ -60,7 +62,7 @@ impl Catalog {
         let mut code = Code::from(self.get(Kind::AnyQuery.node()));
         match statements(sql).filter(|_| is_readable) {
             Some(all) => all.iter().for_each(|one| self.add_statement(&mut code, one, sql)),
-            None => self.add_code(&mut code, &sql.to_ascii_lowercase()),
+            None => self.add_code(&mut code, &Strings::of(&sql.to_ascii_lowercase())),
         }
         code.reach = self.with_unknown(code.reach);
         code
@@ -80,26 +82,31 @@ impl Catalog {
         let unclassified = Reach::OPAQUE | Reach::UNREAD | Reach::SEQUENCE;
         code.reach = self.of_names(&text) | built_in & unclassified;
         if defines || names::has(&text, b"u&\"") {
-            self.add_code(code, &joined(statement, sql, true));
+            self.add_code(code, &Strings::of(&joined(statement, sql, true)));
         } else if verb == b"do" || code.reach.contains(Reach::RUNS_TEXT) {
             code.reach |= Reach::RUNS_TEXT;
             for (_, span) in statement.pieces.iter().filter(|(piece, _)| *piece == Piece::Literal) {
                 let literal = span.of(sql);
-                self.add_code(code, &folded(content(literal).as_deref().unwrap_or(literal)));
+                let text = folded(content(literal).as_deref().unwrap_or(literal));
+                let strings = if verb == b"do" { Strings::of(&text) } else { Strings::all(&text) };
+                self.add_code(code, &strings);
             }
         }
         // New code may run later in its transaction, which an inspection then shows. But a mere
         // definition pins nobody.
         if defines && !head.iter().any(|word| is_any(word, "table index materialized temp")) {
-            code.reach -= Reach::UNLISTED | Reach::ANY_FUNCTION | Reach::UNLOGGED;
+            code.reach -=
+                Reach::UNLISTED | Reach::SUSPECTED | Reach::ANY_FUNCTION | Reach::UNLOGGED;
             code.reach |= self.get(Kind::AnyDdl.node());
         }
         code.reach |= before;
     }
 
-    fn add_code(&self, code: &mut Code, text: &[u8]) {
-        code.read(text);
-        code.reach |= self.of_names(text) | Reach::RUNS_TEXT;
+    fn add_code(&self, code: &mut Code, strings: &Strings<'_>) {
+        code.read(strings);
+        let by_code = self.of_names(&strings.code());
+        let by_strings = self.of_names(strings.text()) - by_code;
+        code.reach |= by_code | by_strings.suspected() | Reach::RUNS_TEXT;
     }
 
     fn of_names(&self, text: &[u8]) -> Reach {
@@ -111,10 +118,12 @@ impl Catalog {
     /// Adds what SQL may do that is put together at run time.
     pub(crate) fn with_unknown(&self, mut reach: Reach) -> Reach {
         if reach.contains(Reach::ANY_FUNCTION) {
-            reach |= self.get(Kind::AnyFunction.node()) & Reach::UNLISTED;
+            let unlisted = Reach::UNLISTED | Reach::SUSPECTED;
+            reach |= (self.get(Kind::AnyFunction.node()) & unlisted).suspected();
         }
         // Pins on mere suspicion would use up the server's connections.
         let needs_proof = Reach::UNLISTED
+            | Reach::SUSPECTED
             | Reach::ANY_FUNCTION
             | Reach::VOLATILE
             | Reach::ACTS
@@ -131,6 +140,11 @@ impl Catalog {
                 Reach::LISTED | Reach::COMMITS_ALONE | Reach::MEANING | (self.all - needs_proof);
         }
         reach
+    }
+
+    /// What the login triggers reach.
+    pub(crate) fn at_login(&self) -> Reach {
+        self.get(Kind::AnyLogin.node())
     }
 
     /// What the parameter types in a Parse message reach. The text need not name them.

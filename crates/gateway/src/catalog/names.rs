@@ -12,7 +12,7 @@ use quorate_wire::sql::{Piece, Statement, TIME_CONSTANTS, statements};
 use crate::limits::NAME_MAX;
 
 /// Stands for all characters outside ASCII, whose bytes depend on the client's encoding.
-const FOREIGN: u8 = 0x7f;
+pub(super) const FOREIGN: u8 = 0x7f;
 
 /// A name, or a use of an object, as a hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -37,10 +37,13 @@ pub(super) enum Kind {
     Read,
     Write,
     Default,
-    /// These have no name: any query, any DDL, a write to any relation, and any function with a
-    /// source.
+    /// The strings in the source of the function with this OID.
+    Strings,
+    /// These have no name: any query, any DDL, any login, a write to any relation, and any function
+    /// with a source.
     AnyQuery,
     AnyDdl,
+    AnyLogin,
     AnyRelation,
     AnyFunction,
     /// Nor do these, which only show that a database has such an object.

@@ -50,6 +50,10 @@ bitflags::bitflags! {
         const RUNS_TEXT = 1 << 19;
         /// Puts together the name of a function.
         const ANY_FUNCTION = 1 << 20;
+        /// May leave state as [`Reach::OPAQUE`] does, but only a string or a computed name suggests it.
+        const SUSPECTED = 1 << 21;
+        /// Changes any setting, if only for its transaction. That may be a reset.
+        const CONFIGURES = 1 << 22;
     }
 }
 
@@ -76,6 +80,19 @@ impl Reach {
     pub(super) const UNREAD: Self =
         Self::ANY_STATEMENT.union(Self::RUNS_TEXT).union(Self::WRITER_ONLY);
 
+    /// These effects, if they are only suspected. Those pin nobody: the session is inspected, and then reset
+    /// or closed.
+    pub(super) fn suspected(self) -> Self {
+        let mut reach = self - Self::UNLISTED;
+        if self.intersects(Self::UNLISTED) {
+            reach |= Self::ANY_STATEMENT;
+        }
+        if self.contains(Self::OPAQUE) {
+            reach |= Self::SUSPECTED;
+        }
+        reach
+    }
+
     /// The effects of the built-in function of this name.
     pub(super) fn of_built_in(name: &[u8]) -> Self {
         let acts = Self::ACTS | Self::WRITER_ONLY;
@@ -101,6 +118,8 @@ impl Reach {
         match symbol {
             b"set_limit" => Self::SETTING,
             b"dblink_connect" | b"accept_weak_input" => Self::OPAQUE,
+            b"set_user" | b"set_session_auth" => Self::OPAQUE,
+            b"hypopg_create_index" | b"hypopg_hide_index" => Self::OPAQUE,
             _ if begins(symbol, "crosstab connectby xpath_table") => Self::RUNS_TEXT,
             _ => Self::empty(),
         }

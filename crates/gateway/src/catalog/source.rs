@@ -1,12 +1,13 @@
-//! What a function's source or a `DO` block does by itself. Words in strings count, because code may
-//! execute them.
+//! What a function's source or a `DO` block does by itself. Words in strings count as
+//! [suspicions](super::strings), because code may execute them.
 
 use std::collections::BTreeSet;
 
 use quorate_wire::sql::TIME_CONSTANTS;
 
 use super::Reach;
-use super::names::{Word, has, is_any, is_in_word, words};
+use super::names::{FOREIGN, Word, has, is_any, is_in_word, words};
+use super::strings::Strings;
 use crate::limits::CALL_READ_MAX;
 
 /// The effects of some code.
@@ -43,17 +44,16 @@ pub(super) fn of_word(word: &Word<'_>) -> Reach {
 
 impl Code {
     /// Adds what a text in lower case does.
-    pub(super) fn read(&mut self, text: &[u8]) {
+    pub(super) fn read(&mut self, strings: &Strings<'_>) {
         // The next `SET` belongs to an `UPDATE` or an `ALTER`.
         let mut has_clause = false;
-        for word in words(text) {
+        for word in words(strings.text()) {
             has_clause &= !word.gap.contains(&b';');
             let head = &word.rest[..word.rest.len().min(CALL_READ_MAX)];
             let is_verb = || {
                 let next = head.trim_ascii_start();
                 word.is_first() && next.len() < head.len() && !matches!(next, [b':' | b'=', ..])
             };
-            self.reach |= of_word(&word) - Reach::ACTS;
             let reach = match word.text {
                 b"set_config" if word.is_call() => self.read_call(head),
                 b"set" if !std::mem::take(&mut has_clause) && is_verb() => self.read_set(head),
@@ -74,7 +74,8 @@ impl Code {
                 b"u" if head.starts_with(b"&\"") => Reach::UNREAD,
                 _ => Reach::empty(),
             };
-            self.reach |= reach;
+            let reach = reach | (of_word(&word) - Reach::ACTS);
+            self.reach |= if strings.has(&word) { reach.suspected() } else { reach };
             has_clause = has_clause && !is_any(word.text, "then loop")
                 || is_any(word.text, "update alter") && !word.gap.contains(&b'-');
         }
@@ -111,6 +112,8 @@ impl Code {
     fn sets(&mut self, name: &[u8], is_computed: bool, is_local: bool) -> Reach {
         let name: Vec<u8> = name.iter().copied().filter(|byte| *byte != b'"').collect();
         let is_custom = name.contains(&b'.');
+        // The catalog has only the ASCII of a name.
+        let is_computed = is_computed || is_custom && name.contains(&FOREIGN);
         let mut reach = match &name[..] {
             _ if is_computed && !is_custom => Reach::LOWERS_COMMIT | Reach::HIDES_WARNINGS,
             b"synchronous_commit" => Reach::LOWERS_COMMIT,
@@ -119,6 +122,7 @@ impl Code {
             b"seed" => Reach::OPAQUE,
             _ => Reach::empty(),
         };
+        reach |= Reach::CONFIGURES;
         reach.set(Reach::MEANING, changes_meaning(&name));
         reach.set(Reach::SETTING, !is_local);
         reach.set(Reach::HIDDEN_SETTING, !is_local && is_computed);

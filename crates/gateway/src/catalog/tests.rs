@@ -37,6 +37,10 @@ const SCHEMA: &str = "1|r1|function|audit
     9|r9|compiled|crosstab
     10|r10|function|dblink_connect
     10|r10|compiled|dblink_connect
+    12|r12|function|set_user
+    12|r12|compiled|set_user
+    13|r13|function|hypopg_create_index
+    13|r13|compiled|hypopg_create_index
     11|r11|function|vouched
     11|r11|source|SELECT dblink_connect('a')";
 
@@ -80,6 +84,8 @@ fn only_a_call_of_opaque_code_pins() {
     let catalog = graph().catalog();
     for (sql, pins) in [
         ("SELECT dblink_connect('a')", true),
+        ("SELECT set_user('admin')", true),
+        ("SELECT * FROM hypopg_create_index('CREATE INDEX ON t (a)')", true),
         ("SELECT vouched()", false),
         ("INSERT INTO notes VALUES ('dblink_connect(1)')", false),
         ("GRANT EXECUTE ON FUNCTION dblink_connect(text) TO app", false),
@@ -95,6 +101,30 @@ fn only_a_call_of_opaque_code_pins() {
 }
 
 #[test]
+fn a_word_in_a_string_pins_nobody() {
+    for (source, pins) in [
+        ("q := 'UPDATE t'; q := q || ' SET ' || quote_ident(c); EXECUTE q", false),
+        ("RAISE 'Set % first', n", false),
+        ("RETURN 'Set ' || name", false),
+        ("RAISE 'call dblink_connect(text) or setseed(0) first'", false),
+        ("EXECUTE format('SELECT %I()', f)", false),
+        ("EXECUTE q || ' SET ' || c", false),
+        ("PERFORM \x7f, dblink_connect('a')", true),
+        ("EXECUTE 'SELECT dblink_connect($1)' USING a", true),
+        ("EXECUTE format('SET app.%s = 1', n)", true),
+    ] {
+        let mut graph = graph();
+        replace(&mut graph, Some(&[20]), &format!("20|r20|function|f\n20|r20|source|{source}"));
+        let catalog = graph.catalog();
+        for sql in ["SELECT f()".to_owned(), format!("DO $do$ BEGIN {source}; END $do$")] {
+            let reach = catalog.of_text(sql.as_bytes(), true).reach;
+            assert_eq!(reach.intersects(Reach::UNLISTED), pins, "{source}: {sql}");
+            assert!(pins || reach.contains(Reach::ANY_STATEMENT), "no reset follows {source}");
+        }
+    }
+}
+
+#[test]
 fn a_change_of_one_object_reaches_all_its_users() {
     let mut graph = graph();
     assert_eq!(replace(&mut graph, None, SCHEMA), Found::Nothing);
@@ -106,7 +136,8 @@ fn a_change_of_one_object_reaches_all_its_users() {
 
 fn read(source: &str) -> Code {
     let mut code = Code::default();
-    code.read(&folded(source.as_bytes()));
+    code.read(&Strings::of(&folded(source.as_bytes())));
+    code.reach -= Reach::CONFIGURES;
     code.reach -= Reach::WRITER_ONLY | Reach::RUNS_TEXT | Reach::MEANING | Reach::HIDES_WARNINGS;
     code
 }

@@ -4,10 +4,12 @@
 use std::ffi::CStr;
 use std::rc::Rc;
 
+use quorate_core::gateway::PoolMode;
 use quorate_wire::Error;
 use quorate_wire::frame::{HEADER, body_len, take_cstr};
-use quorate_wire::sql::{Access, Script, Verb};
+use quorate_wire::sql::{Access, Leaves, Script, Verb};
 
+use crate::catalog::Reach;
 use crate::client::Client;
 use crate::limits;
 use crate::protocol::group::{Effect, Group, LastMessage, Messages, Only};
@@ -40,10 +42,38 @@ pub(crate) fn peek(
     client.account.catalog.update();
     let input = std::mem::take(&mut client.end.stash);
     let mut peeked = Peeked::default();
-    let found = look(client, statements, &input, &mut peeked);
+    let mut found = look(client, statements, &input, &mut peeked);
+    if let Ok(Some(group)) = &mut found {
+        group.effects.add_if(Effect::MayBorrow, may_borrow(client, group, &peeked, &input));
+    }
     client.end.stash = input;
     client.input.peeked = peeked;
     found
+}
+
+/// See [`Effect::MayBorrow`]. A borrowed connection gets one group at a time, which would slow down a
+/// client that sends several.
+fn may_borrow(client: &Client, group: &Group, peeked: &Peeked, input: &[u8]) -> bool {
+    let (script, sql, types) = match (&peeked.statement, &peeked.query) {
+        (Some(it), _) => (&it.script, &it.text[..], &it.types[..]),
+        (None, Some((len, script))) => (script, &input[HEADER..][..*len], &b""[..]),
+        (None, None) => return false,
+    };
+    let is_alone = group.whole && group.texts == 1 && group.len == input.len();
+    if !is_alone || script.statements > 1 || client.account.spec().mode == PoolMode::Session {
+        return false;
+    }
+    // After `DISCARD ALL`, the gateway itself restores the settings of the login.
+    if matches!(script.first, Verb::Empty | Verb::Show(_)) || script.leaves.has(Leaves::CLEARS_ALL)
+    {
+        return true;
+    }
+    let catalog = &client.account.catalog;
+    let is_known = group.plain && script.leaves.is_none() && catalog.get().is_known;
+    is_known && !script.configures && {
+        let code = catalog.of(script, sql, types, client.options.dialect.is_standard());
+        !code.reach.intersects(Reach::STATE | Reach::CONFIGURES)
+    }
 }
 
 pub(crate) fn look(
@@ -164,6 +194,14 @@ pub(crate) fn parse<'a>(
     let text = CStr::from_bytes_until_nul(rest).map_err(|_| Error::Truncated { what: WHAT })?;
     let types = &rest[text.count_bytes() + 1..];
     Ok((name, intern(client, statements, (text.to_bytes(), types))))
+}
+
+/// Records a Parse that a client has sent.
+#[inline]
+pub(crate) fn after_parse(client: &Client, statement: &Statement) {
+    if !client.account.spec().reuse_unnamed {
+        statement.outdate_plans();
+    }
 }
 
 /// The shared statement for this text and these types, under the client's present settings.

@@ -14,6 +14,7 @@ pub(crate) mod sequences;
 pub(crate) mod transaction_times;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -31,8 +32,10 @@ use crate::floors::Source;
 use crate::metrics::route::{Because, Route};
 use crate::net::buffered_socket::End;
 use crate::pool::account::Account;
+use crate::pool::demand::{Demand, Fit};
 use crate::pool::logins::Known;
-use crate::pool::server::Part;
+use crate::pool::server::{Part, Server};
+use crate::protocol::group::{Effect, Group};
 use crate::protocol::holdback::Holdback;
 use crate::protocol::partial_message::PartialMessage;
 use crate::protocol::settings::{ENCODING, Settings};
@@ -84,6 +87,8 @@ pub(crate) struct Input {
 pub(crate) struct Login {
     /// The settings to which `RESET` returns.
     pub(crate) settings: Rc<Settings>,
+    /// Those of them that a server gets in its startup packet.
+    pub(crate) startup: Rc<Settings>,
     /// The settings and the parameters that were reported to the client.
     pub(crate) greeting: Rc<Known>,
 }
@@ -98,6 +103,9 @@ pub(crate) struct RecentWork {
     /// The term of its last writer, and whether it may have used an unlogged table there.
     pub(crate) writer: Option<Term>,
     pub(crate) used_unlogged: bool,
+    /// Custom settings that its statements have named while it is pinned. A prepared statement or a
+    /// temporary table may make them later.
+    pub(crate) named_settings: BTreeSet<Box<[u8]>>,
     /// It has run texts that an outdated catalog has judged.
     pub(crate) is_unjudged: bool,
 }
@@ -109,6 +117,8 @@ pub(crate) struct Routing {
     pub(crate) replica: ReplicaRead,
     /// The read was cut off on the writer, where it may have committed a hidden write.
     pub(crate) repeats_read: bool,
+    /// A connection that others have used did not take the session's settings.
+    pub(crate) needs_new: bool,
     /// The server that was lost while it ran the present request, with its incarnation.
     pub(crate) lost_server: Option<(NodeId, Part, u64)>,
 }
@@ -145,7 +155,11 @@ impl Client {
             options: Options::new(account.spec(), by_port, &settings),
             account,
             handle,
-            login: Login { settings: Rc::clone(&settings), greeting },
+            login: Login {
+                settings: Rc::clone(&settings),
+                startup: Rc::clone(&greeting.startup),
+                greeting,
+            },
             settings,
             statements: StatementNames::default(),
             values: Values::default(),
@@ -157,6 +171,7 @@ impl Client {
                 route: Cell::new(Route::Replica),
                 replica: ReplicaRead::default(),
                 repeats_read: false,
+                needs_new: false,
                 lost_server: None,
             },
             holdback: Holdback::default(),
@@ -166,6 +181,36 @@ impl Client {
     /// Applies the settings that concern the gateway.
     pub(crate) fn read_settings(&mut self) {
         self.options.read(&self.settings);
+    }
+
+    /// The server connection that a group needs.
+    #[inline]
+    pub(crate) fn demand(&self, group: &Group) -> Demand {
+        let fit = if self.routing.needs_new {
+            Fit::New
+        } else if group.has(Effect::MayBorrow) && self.block.is_none() {
+            Fit::Borrowed
+        } else {
+            Fit::Equal
+        };
+        self.demand_of(fit)
+    }
+
+    /// The same for any other purpose.
+    pub(crate) fn demand_of(&self, fit: Fit) -> Demand {
+        Demand { startup: Rc::clone(&self.login.startup), settings: Rc::clone(&self.settings), fit }
+    }
+
+    /// Whether a `RESET` on this connection would return to other values than those of its login.
+    #[inline]
+    pub(crate) fn borrows(&self, server: &Server) -> bool {
+        server.origin.startup != self.login.startup
+    }
+
+    /// Whether the gateway must bring back a setting's value at login, because `RESET` does not.
+    pub(crate) fn lacks_login_value(&self, server: &Server, name: &[u8]) -> bool {
+        let value = self.login.settings.get(name);
+        value.is_some() && value != server.origin.startup.get(name)
     }
 
     /// The encoding of its texts.
@@ -183,6 +228,7 @@ impl Client {
 
     pub(crate) fn pin(&self, why: Pin) {
         self.handle.unlisted.update(|state| state.max(why.unlisted()));
+        self.handle.listed.update(|kinds| kinds | why.listed());
         if matches!(self.handle.pin.get(), None | Some(Pin::Session)) {
             self.handle.pin.set(Some(why));
         }
@@ -192,6 +238,7 @@ impl Client {
     pub(crate) fn unpin(&self) {
         self.handle.pin.set(None);
         self.handle.unlisted.take();
+        self.handle.listed.take();
     }
 
     pub(crate) fn is_pinned(&self) -> bool {

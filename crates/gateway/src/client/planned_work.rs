@@ -18,6 +18,23 @@ pub(crate) struct LastTransaction {
     pub(crate) took: Micros,
 }
 
+impl LastTransaction {
+    /// Whether an error would no longer be taken for a part of its answer.
+    pub(crate) fn is_past(self, worker: &Worker) -> bool {
+        worker.micros() >= self.ended + LINGER
+    }
+
+    /// Whether the client's next transaction waits for the switchover, because this one was long. A
+    /// few such clients would otherwise never leave a quiet moment. The wait ends after `hold_ms`.
+    #[inline]
+    pub(crate) fn yields(self, worker: &Worker) -> bool {
+        u128::from(self.took) >= LONG_TRANSACTION.as_micros() && {
+            let view = worker.view();
+            view.seeks_quiet && worker.micros() < self.ended + 1000 * view.wanted.hold_ms
+        }
+    }
+}
+
 /// Whether a client that has no transaction on a server must leave now.
 #[inline]
 pub(crate) fn must_leave(worker: &Worker, client: &Client) -> bool {
@@ -25,15 +42,11 @@ pub(crate) fn must_leave(worker: &Worker, client: &Client) -> bool {
         && is_concerned(&client.handle)
         && client.block.is_none()
         && client.input.skipping.is_none()
-        && (!client.end.stash.is_empty() || worker.micros() >= client.recent.last.ended + LINGER)
+        && (!client.end.stash.is_empty() || client.recent.last.is_past(worker))
 }
 
-/// Whether a client's next transaction waits for the switchover, because its last one was long. A
-/// few such clients would otherwise never leave a quiet moment. The wait ends after `hold_ms`.
+/// See [`LastTransaction::yields`].
 #[inline]
 pub(crate) fn yields(worker: &Worker, client: &Client) -> bool {
-    u128::from(client.recent.last.took) >= LONG_TRANSACTION.as_micros() && {
-        let view = worker.view();
-        view.seeks_quiet && worker.micros() < client.recent.last.ended + 1000 * view.wanted.hold_ms
-    }
+    client.recent.last.yields(worker)
 }

@@ -8,7 +8,7 @@ use crate::transaction::Pin;
 /// Pins the client for state that cannot be listed. The clean-up looks for all other state.
 pub(crate) fn record(client: &mut Client, server: &mut Server, code: Code) {
     let reach = client.transaction.after_code(code);
-    server.lasting |= reach.contains(Reach::OPAQUE);
+    server.lasting |= reach.intersects(Reach::OPAQUE | Reach::SUSPECTED);
     server.has_temp_buffers |= reach.contains(Reach::TEMP);
     if server.part == Part::Replica {
         return;

@@ -10,6 +10,7 @@ use quorate_wire::sql::Access;
 
 use crate::catalog::Reach;
 use crate::client::Client;
+use crate::pool::demand::Fit;
 use crate::pool::sequence_values::{Drawn, Kept, SequenceUser};
 use crate::pool::server::{Gone, Part, Server};
 use crate::protocol::group::{Effect, Group, Only};
@@ -132,7 +133,9 @@ pub(crate) fn recall(worker: &Worker, client: &Client) -> Option<Box<Server>> {
     let view = worker.view();
     let writer = view.writer.filter(|_| !client.account.paused.get())?;
     let pool = client.account.pool(writer.node);
-    pool.own(sequence_user(client), Part::Writer(writer.term)).filter(|server| !server.is_over())
+    let own =
+        pool.own(sequence_user(client), Part::Writer(writer.term), &client.demand_of(Fit::Any));
+    own.filter(|server| !server.is_over())
 }
 
 /// Notes that a client asks for a value that it drew before its present block.

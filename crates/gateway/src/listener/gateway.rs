@@ -19,7 +19,7 @@ use crate::net::address::Shown;
 use crate::net::buffered_socket::Io;
 use crate::net::tls::TlsSource;
 use crate::nodes::sessions::{Ask, Asked};
-use crate::session::{client_loop, wal_client};
+use crate::session::{client_loop, direct, wal_client};
 use crate::worker::answers::SilentThread;
 use crate::worker::clients::{self, Selection};
 use crate::worker::shared::{Connection, Order, Place, Shared};
@@ -277,6 +277,14 @@ pub(crate) async fn client(
         // Boxed, so that ordinary clients need no memory for it.
         Visitor::Replication(visitor) => {
             Box::pin(replicating(&worker, &shared, *visitor, place)).await;
+        }
+        Visitor::Direct(mut login) => {
+            let last = Box::pin(direct::serve(&worker, &mut login)).await;
+            drop(place);
+            match last {
+                Some(report) => Box::pin(startup::say(&mut login.end, &report)).await,
+                None => Box::pin(startup::close(&mut login.end)).await,
+            }
         }
         Visitor::Console(console) => {
             Box::pin(async {

@@ -12,8 +12,9 @@ use crate::error::fatal;
 use crate::limits;
 use crate::listener::startup::Refused;
 use crate::pool::account::Account;
-use crate::pool::logins::{Known, check_floor};
-use crate::pool::server::{Answer, Server};
+use crate::pool::demand::{Demand, Fit};
+use crate::pool::logins::{How, Known, check_floor};
+use crate::pool::server::{NotApplied, Server};
 use crate::protocol::commit_floor;
 use crate::protocol::settings::TEMP_BUFFERS;
 use crate::protocol::settings::{Parameter, Settings};
@@ -57,67 +58,86 @@ pub(crate) async fn known(
     if let Some(wrong) = parameters.iter().find_map(wrong) {
         return Err(fatal(wrong).into());
     }
-    connect_privilege::look(worker, account).await?;
     let how = (reads_only, parameters);
-    if let Some(known) = account.login(&how) {
-        return Ok(known);
-    }
-    let pairs = how.1.iter().map(|(name, value)| (&name[..], Some(&value[..])));
-    let settings = Rc::new(Settings::default()).with(pairs);
+    let startup = match account.login(&how) {
+        Some(known) => Rc::clone(&known.startup),
+        None => settings_of(&how.1).for_startup(),
+    };
+    connect_privilege::look(worker, account, Some(startup)).await?;
+    let known = match account.login(&how) {
+        Some(known) => known,
+        None => {
+            let known = Rc::new(ask_server(worker, account, &how).await?);
+            account.remember_login(how, Rc::clone(&known));
+            known
+        }
+    };
+    account.last_startup.replace(Rc::clone(&known.startup));
+    Ok(known)
+}
+
+fn settings_of(parameters: &[Parameter]) -> Rc<Settings> {
+    let pairs = parameters.iter().map(|(name, value)| (&name[..], Some(&value[..])));
+    Rc::new(Settings::default()).with(pairs)
+}
+
+async fn ask_server(
+    worker: &Rc<Worker>,
+    account: &Rc<Account>,
+    (reads_only, parameters): &How,
+) -> Result<Known, Refused> {
+    let settings = settings_of(parameters);
     if settings.get(TEMP_BUFFERS).is_some() {
         for pool in account.pools() {
             pool.retire(|server| !server.has_temp_buffers);
         }
     }
-    let mut server = made(worker, account, &settings, reads_only).await?;
-    server.applied = Rc::clone(&settings);
-    let mut known =
-        Known { settings, reported: server.reported.clone(), warnings: server.warnings.clone() };
-    if reads_only {
+    let startup = settings.for_startup();
+    let demand = Demand { startup, settings, fit: Fit::Borrowed };
+    let server = made(worker, account, demand.clone(), *reads_only).await?;
+    let mut known = Known {
+        settings: demand.settings,
+        startup: demand.startup,
+        reported: server.reported.clone(),
+        warnings: server.warnings.clone(),
+    };
+    if *reads_only {
         read_only::reported(&mut known);
     }
-    let known = Rc::new(known);
     account.put(server);
-    account.remember_login(how, Rc::clone(&known));
     Ok(known)
 }
 
-/// A server connection with these settings.
+/// A server connection with the settings of a login.
 async fn made(
     worker: &Rc<Worker>,
     account: &Rc<Account>,
-    settings: &Rc<Settings>,
+    mut demand: Demand,
     reads_only: bool,
 ) -> Result<Box<Server>, Refused> {
     loop {
         let found = match reads_only {
-            true => server_connection::any(worker, account, settings).await,
-            false => server_connection::writer(worker, account, settings).await,
+            true => server_connection::any(worker, account, &demand).await,
+            false => server_connection::writer(worker, account, &demand).await,
         };
         let mut server = found.map_err(|report| fatal(*report))?;
-        let Some(sql) = Settings::change(&server.applied, settings) else { return Ok(server) };
-        match server.insist(&sql).await {
-            Ok(Answer { error: None, .. }) => return Ok(server),
-            Ok(Answer { error: Some(body), .. }) => return Err(wrong(&body).into()),
+        let target = server.origin.target(&demand.settings, &demand.settings);
+        match server.apply(target).await {
+            Ok(()) => return Ok(server),
+            // Only a startup packet can have some settings, and PostgreSQL's error for it is the true one.
+            Err(NotApplied::Rejected(_)) if server.pooled => demand.fit = Fit::New,
+            Err(NotApplied::Rejected(why)) => {
+                return Err(server_connection::rejected_parameter("22023", why).into());
+            }
             // The idle connection had died. The loop ends, since a pool has only so many.
-            Err(_) if server.pooled => {}
-            Err(gone) => {
+            Err(NotApplied::Gone(_)) if server.pooled => {}
+            Err(NotApplied::Gone(gone)) => {
                 let message =
                     format!("the gateway lost the server during login: {}", gone.sentence());
                 return Err(Report::fatal("57P03", message).hint("Try again in a moment.").into());
             }
         }
     }
-}
-
-/// The error for a login setting that the server rejects.
-fn wrong(body: &[u8]) -> Report {
-    let message = quorate_wire::backend::Fields::parse(body)
-        .map(|fields| fields.message().to_owned())
-        .unwrap_or_default();
-    Report::fatal("22023", message)
-        .detail("PostgreSQL rejected a setting in the connection parameters.")
-        .hint("Correct the connection string or the driver's connection parameters.")
 }
 
 /// The settings in a startup packet, in the order of their names; the last value of each counts.

@@ -2,6 +2,7 @@
 
 mod accept;
 mod authentication;
+mod direct_login;
 pub mod gateway;
 pub(crate) mod login_settings;
 pub(crate) mod meter;

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::client::Client;
+use crate::listener::direct_login::{self, Applicant};
 use crate::listener::subject::Subject;
 use crate::listener::{authentication, login_settings, pass_over};
 use crate::metrics::counters::count;
@@ -27,7 +28,7 @@ use crate::pool::account::Account;
 use crate::pool::logins::Known;
 use crate::pool::replication_places;
 use crate::protocol::rejected_writes;
-use crate::session::{cleanup, wal_client};
+use crate::session::{cleanup, direct, wal_client};
 use crate::worker::handle::{Handle, State};
 use crate::worker::shared::{Place, Shared};
 use crate::worker::thread::Worker;
@@ -71,6 +72,7 @@ pub(crate) enum Visitor {
     Client(Box<Client>),
     Console(Box<(End, Rc<Handle>, console::Access)>),
     Replication(Box<Replicating>),
+    Direct(Box<direct::Login>),
 }
 
 /// A replication connection, the startup packet for its server, and its cancel key.
@@ -135,6 +137,14 @@ pub(crate) async fn enter(
             let (handle, key) = handle(worker, shared, &hello, whose, &place);
             let visitor = Visitor::Replication(Box::new((hello.end, handle, packet, key)));
             Ok(Some((visitor, place)))
+        }
+        Ok((Admitted::Direct(account, packet), place)) => {
+            let parameters = login_settings::all_parameters(&packet).unwrap_or_default();
+            let name = parameters.get(&b"application_name"[..]).map_or(&b""[..], |name| name);
+            let whose = (account, name, startup.version);
+            let (handle, key) = handle(worker, shared, &hello, whose, &place);
+            let login = direct::Login { end: hello.end, handle, packet: Rc::new(packet), key };
+            Ok(Some((Visitor::Direct(Box::new(login)), place)))
         }
         Err(Refused::Report(report)) => {
             let given =
@@ -218,8 +228,11 @@ pub(crate) async fn say(end: &mut End, report: &Report) {
 
 /// Closes the connection as PostgreSQL does: over TLS, with a close_notify alert. Without this,
 /// libpq reports its cancel request as failed.
-async fn close(end: &mut End) {
-    let closing = std::future::poll_fn(|cx| end.io.poll_shutdown(cx));
+pub(super) async fn close(end: &mut End) {
+    let closing = async {
+        end.drain().await?;
+        std::future::poll_fn(|cx| end.io.poll_shutdown(cx)).await
+    };
     if !matches!(timeout(limits::GOODBYE_WAIT, closing).await, Ok(Ok(()))) {
         tracing::debug!("a client disconnected before the gateway closed its connection");
     }
@@ -331,6 +344,7 @@ async fn handshake(
 enum Admitted {
     Client(Rc<Account>, Rc<Known>),
     Replication(Rc<Account>, BytesMut),
+    Direct(Rc<Account>, Startup),
 }
 
 /// Authenticates a client, and decides whether it may log in.
@@ -410,9 +424,8 @@ async fn admit(
         (Some(stopped), _) => Err(error::fatal(stopped).into()),
         (None, Some(kind)) => admit_replication(&account, kind, startup, reads_only),
         (None, None) => {
-            let host = hello.adds_host.then_some(hello.address);
-            let known = login_settings::known(worker, &account, startup, reads_only, host).await;
-            known.map(|known| Admitted::Client(Rc::clone(&account), known))
+            let is_superuser = found.role.as_ref().is_some_and(|role| role.superuser);
+            admit_client(worker, hello, &account, startup, (reads_only, is_superuser)).await
         }
     };
     let admitted = match admitted {
@@ -441,6 +454,25 @@ async fn admit(
             Err(refused)
         }
     }
+}
+
+async fn admit_client(
+    worker: &Rc<Worker>,
+    hello: &Hello,
+    account: &Rc<Account>,
+    startup: &Startup,
+    (reads_only, is_superuser): (bool, bool),
+) -> Result<Admitted, Refused> {
+    let host = hello.adds_host.then_some(hello.address);
+    let is_watched = reads_only || hello.of_group;
+    let applicant = Applicant { account, is_superuser, is_watched, host };
+    if hello.console.is_none()
+        && let Some(packet) = direct_login::packet(&applicant, startup)?
+    {
+        return Ok(Admitted::Direct(Rc::clone(account), packet));
+    }
+    let known = login_settings::known(worker, account, startup, reads_only, host).await?;
+    Ok(Admitted::Client(Rc::clone(account), known))
 }
 
 fn admit_replication(
@@ -538,6 +570,7 @@ fn handle(
         began: Cell::new(None),
         pin: Cell::new(None),
         unlisted: Cell::default(),
+        listed: Cell::default(),
         linked: RefCell::new(None),
         cancelled: Cell::new(false),
         killed: Cell::new(false),

@@ -10,6 +10,9 @@ use quorate_wire::frame::Part;
 use quorate_wire::limits::NOTICE_MAX;
 use quorate_wire::{Error, Event, Splitter};
 
+use crate::limits;
+use crate::protocol::exchange::POSITION;
+
 /// Bytes from a server and what is known about them.
 #[derive(Debug, Default)]
 pub(crate) struct Scan {
@@ -20,6 +23,10 @@ pub(crate) struct Scan {
     seen: usize,
     /// Where in `buf` the message in progress begins.
     start: usize,
+    /// Whether the bytes of the last stretch have ended within a message.
+    is_within: bool,
+    /// The tag of the last message that a stretch had.
+    last: Option<u8>,
 }
 
 /// A stretch of bytes that may pass, and why it ends there.
@@ -39,6 +46,8 @@ pub(crate) enum Then {
     CancelledWait(usize),
     /// ReadyForQuery, of this many bytes.
     Ready(usize),
+    /// Another node's message of this many bytes, which no client may get.
+    Position(usize),
 }
 
 impl Scan {
@@ -58,21 +67,47 @@ impl Scan {
             let then = match part.tag {
                 NOTICE if is_cancelled_wait(part) => Then::CancelledWait(self.seen - self.start),
                 READY => Then::Ready(self.seen - self.start),
-                _ => continue,
+                POSITION => Then::Position(self.seen - self.start),
+                tag => {
+                    self.last = Some(tag);
+                    continue;
+                }
             };
+            self.is_within = false;
+            if part.tag == READY {
+                self.last = Some(READY);
+            }
             return Ok(Stretch { len: self.start, then });
         }
         let kept = match self.splitter.begun() {
-            Some(READY) => true,
+            Some(READY | POSITION) => true,
             Some(NOTICE) => self.splitter.begun_len().is_none_or(|len| len <= NOTICE_MAX),
             _ => false,
         };
+        self.is_within = !kept && !self.splitter.at_boundary();
         Ok(Stretch { len: if kept { self.start } else { self.seen }, then: Then::Read })
     }
 
     /// Whether all bytes have passed, and end with a whole message.
     pub(crate) fn is_between_messages(&self) -> bool {
         self.buf.is_empty() && self.splitter.at_boundary()
+    }
+
+    /// Whether the stretches so far end within a message, so that no other one may follow.
+    pub(crate) fn is_passed_within_message(&self) -> bool {
+        self.is_within
+    }
+
+    /// The tag of the last whole message in those stretches.
+    pub(crate) fn last_passed(&self) -> Option<u8> {
+        self.last
+    }
+
+    /// Frees the memory of an empty buffer, if it is large.
+    pub(crate) fn slim(&mut self) {
+        if self.buf.is_empty() && self.buf.try_reclaim(limits::KEPT_BYTES + 1) {
+            self.buf = BytesMut::new();
+        }
     }
 
     /// Removes bytes that are done with.
@@ -127,6 +162,7 @@ mod tests {
                 scan.passed(stretch.len);
                 match stretch.then {
                     Then::Read => break,
+                    Then::Position(len) => scan.passed(len),
                     Then::CancelledWait(len) => {
                         assert_eq!(&scan.buf[5..len], WAIT);
                         waits += 1;

@@ -376,6 +376,8 @@ impl Relay<'_> {
                 scan.passed(stretch.len);
                 match stretch.then {
                     Then::Read => break,
+                    // PostgreSQL sends no such message.
+                    Then::Position(_) => return Ended::Server,
                     Then::Ready(len) => {
                         let end = self.journal.as_ref().and_then(|journal| journal.end());
                         if std::mem::replace(&mut reported_end, end) != end {

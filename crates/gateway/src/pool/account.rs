@@ -17,6 +17,7 @@ use crate::catalog::shared::SharedCatalog;
 use crate::limits;
 use crate::metrics::counters::{Counters, Times};
 use crate::pool::connections::{Pool, SharedPools};
+use crate::pool::digests::Digests;
 use crate::pool::logins::{How, Known, Rights};
 use crate::pool::sequence_values::Habits;
 use crate::pool::server::{Reported, Server};
@@ -29,7 +30,10 @@ use crate::read_options::milliseconds;
 /// The settings of an account's pools and clients. Limits are one thread's share.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Spec {
+    /// For clients that are not direct.
     pub(crate) mode: PoolMode,
+    /// New clients get direct connections.
+    pub(crate) is_direct: bool,
     pub(crate) size: usize,
     /// The sum of all threads' `size`.
     pub(crate) total: usize,
@@ -70,17 +74,24 @@ pub(crate) struct Spec {
 impl Spec {
     fn of(wanted: &Gateway, database: &str, user: &str, share: Share) -> Self {
         let pool = wanted.pool_for(database, user);
+        let is_direct = pool.is_direct();
         let spec = pool.spec;
         // Zero means no limit.
         let or_ever = |ms: u64| if ms == 0 { u64::MAX / 2 } else { ms };
         Self {
             // Read-only clients never keep a server connection.
-            mode: if pool.only_reads.is_some() { PoolMode::Transaction } else { spec.mode },
+            mode: match spec.mode {
+                PoolMode::Session if pool.only_reads.is_none() => PoolMode::Session,
+                PoolMode::Session | PoolMode::Transaction | PoolMode::Direct => {
+                    PoolMode::Transaction
+                }
+            },
+            is_direct,
             size: share.of_size(spec.size),
             total: spec.size.max(share.threads) as usize,
             reserve: share.of(spec.reserve),
             reserve_after_ms: spec.reserve_after_ms,
-            min_idle: share.of(spec.min_idle),
+            min_idle: if is_direct { 0 } else { share.of(spec.min_idle) },
             wait_ms: or_ever(spec.wait_ms),
             waiting_max: share.of_crowd(spec.waiting_max),
             idle_ms: or_ever(spec.idle_ms),
@@ -134,10 +145,17 @@ pub(crate) struct Account {
     pools: RefCell<BTreeMap<NodeId, Rc<Pool>>>,
     /// Set if the gateway has other threads.
     shared_pools: OnceCell<Arc<SharedPools>>,
-    /// Parameters and warnings of the latest new connection. Clients get them at login.
+    /// The defaults and the warnings that new connections have reported. Clients get them at login.
     reported: RefCell<Option<(Reported, Vec<u8>)>>,
     /// Answers to logins, by the settings that the client asked for and whether it only reads.
     logins: RefCell<HashMap<How, Rc<Known>>>,
+    /// The startup parameters of the latest client, with which spare connections are opened.
+    pub(crate) last_startup: RefCell<Rc<Settings>>,
+    /// Whether the latest new connection may have run a login trigger.
+    pub(crate) has_login_trigger: Cell<bool>,
+    pub(crate) digests: RefCell<Digests>,
+    /// How many of its server connections are direct ones.
+    pub(crate) direct_connections: Cell<usize>,
     pub(crate) rights: Rights,
     /// Fingerprints of statements that a standby rejected.
     refused: RefCell<HashSet<u64>>,
@@ -184,6 +202,10 @@ impl Account {
             shared_pools: OnceCell::new(),
             reported: RefCell::default(),
             logins: RefCell::default(),
+            last_startup: RefCell::default(),
+            has_login_trigger: Cell::new(false),
+            digests: RefCell::default(),
+            direct_connections: Cell::new(0),
             rights: Rights::default(),
             refused: RefCell::default(),
             heavy: RefCell::default(),
@@ -211,6 +233,9 @@ impl Account {
         // Open connections may be below the new floor, or have the old timeout.
         let renews =
             spec.floor > before.floor || spec.statement_timeout_ms != before.statement_timeout_ms;
+        if renews {
+            self.last_startup.take();
+        }
         for pool in self.pools.borrow().values() {
             pool.resize(&spec);
             if renews {
@@ -237,6 +262,7 @@ impl Account {
     /// Replaces all connections as they become free, and forgets the answers to logins.
     pub(crate) fn renew(&self, now: u64) {
         self.logins.borrow_mut().clear();
+        self.digests.take();
         self.pools.borrow().values().for_each(|pool| pool.renew(now));
     }
 
@@ -320,9 +346,19 @@ impl Account {
 
     /// Records the parameters and warnings that a new connection reported.
     pub(crate) fn set_reported(&self, server: &Server) {
-        let reported = Some((server.reported.clone(), server.warnings.to_vec()));
-        if *self.reported.borrow() != reported {
-            self.reported.replace(reported);
+        let startup = &server.origin.startup;
+        let is_chosen = |name: &[u8]| match name {
+            b"is_superuser" | b"session_authorization" => startup.changes_role(),
+            name => startup.get(&name.to_ascii_lowercase()).is_some(),
+        };
+        let mut known = self.reported.borrow_mut();
+        let (reported, warnings) = known.get_or_insert_default();
+        let mut has_changed = *warnings != server.warnings;
+        *warnings = server.warnings.to_vec();
+        for (name, value) in server.reported.iter().filter(|(name, _)| !is_chosen(name)) {
+            has_changed |= reported.insert(name.clone(), value.clone()).as_ref() != Some(value);
+        }
+        if has_changed {
             self.logins.borrow_mut().clear();
         }
     }
@@ -385,9 +421,16 @@ impl Account {
     }
 
     /// The startup packet for a server connection. `raised` overrides the `synchronous_commit` of
-    /// the role or the database.
-    pub(crate) fn startup(&self, read_only: bool, raised: Option<SynchronousCommit>) -> Startup {
-        let mut startup = Startup::new(&[("user", &self.user), ("database", &self.database)]);
+    /// the role or the database, and a client's `parameters` override everything.
+    pub(crate) fn startup(
+        &self,
+        read_only: bool,
+        raised: Option<SynchronousCommit>,
+        parameters: &Settings,
+    ) -> Startup {
+        let mut startup = parameters.as_packet();
+        startup.set("user", &self.user);
+        startup.set("database", &self.database);
         // PostgreSQL prepares no SHOW of an unknown setting.
         let mut options = String::from("-c quorate.token=");
         if read_only {

@@ -11,10 +11,10 @@ use quorate_core::NodeId;
 use crate::limits;
 use crate::metrics::latency::Histogram;
 use crate::pool::account::Spec;
+use crate::pool::demand::Demand;
 use crate::pool::sequence_values::{Drawn, Kept, SequenceUser};
 use crate::pool::server::{Part, Server};
 use crate::pool::shortage::Short;
-use crate::protocol::settings::Settings;
 use balance::Member;
 pub(crate) use balance::SharedPools;
 use pinned::{Pinned, Tenure};
@@ -93,6 +93,14 @@ impl Place {
         self.pool.made.set(self.pool.made.get() + 1);
         server.place = Some(self);
     }
+
+    /// Closes a connection, and keeps its place for another one.
+    fn of_closed(mut server: Box<Server>) -> Option<Self> {
+        let mut place = server.place.take()?;
+        place.made = false;
+        place.pool.made.update(|made| made.saturating_sub(1));
+        Some(place)
+    }
 }
 
 impl Drop for Place {
@@ -141,22 +149,23 @@ impl Pool {
     }
 
     /// An idle connection for a client that has not waited.
-    pub(crate) fn at_hand(&self, part: Part, settings: &Rc<Settings>) -> Option<Box<Server>> {
-        let server = self.ready(part, settings, false)?;
+    pub(crate) fn at_hand(&self, part: Part, demand: &Demand) -> Option<Box<Server>> {
+        let server = self.ready(part, demand, false)?;
         self.note(None);
         Some(server)
     }
 
     /// An idle connection. `first`: the client is at the head of the queue.
-    fn ready(&self, part: Part, settings: &Rc<Settings>, first: bool) -> Option<Box<Server>> {
+    fn ready(&self, part: Part, demand: &Demand, first: bool) -> Option<Box<Server>> {
         if self.part.replace(Some(part)) != Some(part) {
             self.retire(|s| s.part == part);
         }
-        if !first && !self.waiting.borrow().is_empty() {
+        // Behind slow logins, clients may wait although a connection is idle: it suits none of them.
+        if !first && !self.waiting.borrow().is_empty() && self.may_replace() {
             return None;
         }
         loop {
-            let server = self.pick(settings)?;
+            let server = self.pick(demand)?;
             if server.is_clean() && server.part == part && !server.end.io.is_disturbed() {
                 return Some(server);
             }
@@ -166,13 +175,27 @@ impl Pool {
 
     /// Takes a connection, or a place for a new one, without waiting. `first`: the client is at the
     /// head of the queue.
-    fn now(self: &Rc<Self>, part: Part, settings: &Rc<Settings>, first: bool) -> Option<Had> {
-        if let Some(server) = self.ready(part, settings, first) {
+    fn now(self: &Rc<Self>, part: Part, demand: &Demand, first: bool) -> Option<Had> {
+        if let Some(server) = self.ready(part, demand, first) {
             return Some(Had::Server(server));
         }
-        let turn = first || self.waiting.borrow().is_empty();
-        (turn && self.has_place() && !self.has_unclaimed_login())
-            .then(|| Had::Place(Place::new(self)))
+        if !first && !self.waiting.borrow().is_empty() || self.has_unclaimed_login() {
+            return None;
+        }
+        if self.has_place() {
+            return Some(Had::Place(Place::new(self)));
+        }
+        let at = self.first_to_close().filter(|_| self.may_replace())?;
+        let mut idle = self.idle.borrow_mut();
+        let unsuitable = (!matches!(idle[at].kept, Kept::Held(_))).then(|| idle.remove(at))?;
+        drop(idle);
+        Place::of_closed(unsuitable).map(Had::Place)
+    }
+
+    /// Whether a connection may close for one with other startup parameters. While a lock blocks
+    /// logins, the pool would lose one connection after the other.
+    fn may_replace(&self) -> bool {
+        self.slow_logins.get() == 0
     }
 
     fn has_place(&self) -> bool {
@@ -220,23 +243,29 @@ impl Pool {
         }
     }
 
-    /// An idle connection that any client may use, preferably one with these settings.
-    fn pick(&self, settings: &Rc<Settings>) -> Option<Box<Server>> {
+    /// An idle connection that suits the demand, preferably one that has its settings already.
+    fn pick(&self, demand: &Demand) -> Option<Box<Server>> {
         let mut idle = self.idle.borrow_mut();
         let from = idle.len().saturating_sub(limits::SETTINGS_LOOK);
-        let is_free = |s: &Server| s.kept == Kept::Anybody;
-        let is_same = |s: &Server| is_free(s) && Rc::ptr_eq(&s.applied, settings);
+        let is_free = |s: &Server| s.kept == Kept::Anybody && demand.suits(s);
+        let is_same = |s: &Server| Rc::ptr_eq(&s.applied, &demand.settings) && is_free(s);
         let at = idle[from..].iter().rposition(|s| is_same(s)).map(|at| from + at);
+        let at = at.or_else(|| idle.iter().rposition(|s| demand.is_equal(s) && is_free(s)));
         let at = at.or_else(|| idle.iter().rposition(|s| is_free(s)));
         // Otherwise the one whose client has not used it for longest.
-        let at = at.or_else(|| idle.iter().position(|s| s.kept == Kept::Spared));
+        let at = at.or_else(|| idle.iter().position(|s| s.kept == Kept::Spared && demand.suits(s)));
         at.map(|at| idle.remove(at))
     }
 
     /// The idle connection that has this client's last sequence values, and no others.
-    pub(crate) fn own(&self, client: SequenceUser, part: Part) -> Option<Box<Server>> {
+    pub(crate) fn own(
+        &self,
+        client: SequenceUser,
+        part: Part,
+        demand: &Demand,
+    ) -> Option<Box<Server>> {
         let mut idle = self.idle.borrow_mut();
-        let at = idle.iter().rposition(|s| s.drawn == Drawn::By(client))?;
+        let at = idle.iter().rposition(|s| s.drawn == Drawn::By(client) && demand.suits(s))?;
         let server = idle.remove(at);
         drop(idle);
         let serves = server.is_clean() && server.part == part && !server.end.io.is_disturbed();

@@ -23,6 +23,8 @@ pub(crate) type How = (bool, Vec<Parameter>);
 pub(crate) struct Known {
     /// The settings it asked for.
     pub(crate) settings: Rc<Settings>,
+    /// Those of them that a server gets in its startup packet.
+    pub(crate) startup: Rc<Settings>,
     /// The parameters that a server with these settings reports.
     pub(crate) reported: Reported,
     /// That server's [warnings at login](Server::warnings).

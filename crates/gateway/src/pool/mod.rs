@@ -4,6 +4,8 @@ pub(crate) mod account;
 pub(crate) mod account_metrics;
 pub(crate) mod accounts;
 pub(crate) mod connections;
+pub(crate) mod demand;
+pub(crate) mod digests;
 pub(crate) mod eviction;
 pub(crate) mod fence;
 pub(crate) mod logins;

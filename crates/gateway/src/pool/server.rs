@@ -1,15 +1,15 @@
-//! A connection to a PostgreSQL server: how it is opened, its state, and queries of the gateway's
-//! own.
+//! A connection to a PostgreSQL server: how it is opened, and its state.
 
 mod ahead;
 mod answer;
+mod origin;
+mod own_queries;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorate_core::{NodeId, Term};
@@ -18,6 +18,8 @@ use quorate_wire::frame::{self, put, take_cstr};
 use quorate_wire::{CancelKey, Startup};
 
 pub(crate) use self::answer::Answer;
+pub(crate) use self::origin::{NotApplied, Origin, TriggerState};
+pub(crate) use self::own_queries::{PreparedQuery, catalog_query};
 use crate::budget::Admission;
 use crate::catalog::texts::Texts;
 use crate::limits;
@@ -26,7 +28,7 @@ use crate::net::wakeup::TaskWaker;
 use crate::pool::connections::Place;
 use crate::pool::fence::Fence;
 use crate::pool::sequence_values::{Drawn, Kept};
-use crate::protocol::exchange::{Cuts, Exchange, Kind, POSITION, Stop, Undo};
+use crate::protocol::exchange::{Cuts, Exchange, POSITION, Stop};
 use crate::protocol::prepared_statements::{Described, Prepared, Statement};
 use crate::protocol::settings::Settings;
 use crate::world::Token;
@@ -38,15 +40,6 @@ pub(crate) const ROLE_ID: &str =
 /// SQL for the OID of its database.
 pub(crate) const DATABASE_ID: &str =
     "(SELECT oid FROM pg_database WHERE datname = current_database())";
-
-const AT_LEISURE: &[u8] = b"SET LOCAL statement_timeout = 0; ";
-
-/// The text that [`Server::ask_catalog`] sends for a query.
-pub(crate) fn catalog_query(sql: &[u8]) -> Vec<u8> {
-    let safe = b"SET LOCAL lock_timeout = 0; SET LOCAL search_path = pg_catalog, pg_temp; \
-                 SET LOCAL jit = off; ";
-    [AT_LEISURE, safe, sql].concat()
-}
 
 /// The server's role in the cluster when the connection was opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -147,10 +140,16 @@ pub(crate) struct Server {
     pub(crate) prepared: Prepared,
     /// The unnamed statement, as far as it is known.
     pub(crate) unnamed: Option<Unnamed>,
+    pub(crate) origin: Origin,
+    /// The settings of its session, including the startup parameters.
     pub(crate) applied: Rc<Settings>,
     pub(crate) reported: Reported,
     /// PostgreSQL's warnings during the login, as whole messages.
     pub(crate) warnings: BytesMut,
+    /// If a client is to get them: all notices and parameters of the login, as whole messages.
+    pub(crate) greeting: Option<BytesMut>,
+    /// A bit for each [`PreparedQuery`] that the server has.
+    pub(crate) own_queries: u16,
     /// Whether the statement that asks for the transaction id is prepared.
     pub(crate) asks_xid: bool,
     /// Whether the session began without warnings for its client.
@@ -275,9 +274,12 @@ impl Server {
             unasked: BytesMut::new(),
             prepared: Prepared::default(),
             unnamed: None,
+            origin: Origin::default(),
             applied: Rc::default(),
             reported: Reported::new(),
             warnings: BytesMut::new(),
+            greeting: None,
+            own_queries: 0,
             asks_xid: false,
             quiet: false,
             opened: now,
@@ -323,6 +325,11 @@ impl Server {
                 }
                 continue;
             };
+            if let (Some(greeting), b'S' | b'N') = (&mut self.greeting, message.tag)
+                && greeting.len() < limits::GREETING_MAX
+            {
+                put(greeting, message.tag, |out| out.extend_from_slice(&message.body));
+            }
             match message.tag {
                 AUTHENTICATION if message.body[..] == [0; 4] => {}
                 AUTHENTICATION => {
@@ -349,77 +356,6 @@ impl Server {
                 _ => {}
             }
         }
-    }
-
-    /// Runs a query of the gateway's own, as a simple query. Nothing else may be under way. Cancel
-    /// requests of the client do not hit it.
-    pub(crate) async fn ask(&mut self, sql: &[u8]) -> Result<Answer, Gone> {
-        self.ask_within(limits::QUESTION_WAIT, sql).await
-    }
-
-    async fn ask_within(&mut self, wait: Duration, sql: &[u8]) -> Result<Answer, Gone> {
-        let control = Rc::clone(&self.control);
-        let answered = async {
-            control.uncancelled().await;
-            control.asks.set(true);
-            self.asked(sql).await
-        };
-        let answer = tokio::time::timeout(wait, answered).await;
-        control.asks.set(false);
-        answer.map_err(|_| Gone::Lost("the server does not answer the gateway".to_owned()))?
-    }
-
-    /// The same outside of a block, for queries that may take longer than the session's
-    /// `statement_timeout`, which is meant for the client's own statements.
-    pub(crate) async fn ask_at_leisure(&mut self, sql: &[u8]) -> Result<Answer, Gone> {
-        self.insist(&[AT_LEISURE, sql].concat()).await
-    }
-
-    /// The same for queries about the catalog. Anybody who can create objects in the database could
-    /// otherwise answer with operators of their own, which would run with this connection's rights.
-    /// Compiling such a query would take longer than running it.
-    pub(crate) async fn ask_catalog(&mut self, sql: &[u8]) -> Result<Answer, Gone> {
-        self.repeat(limits::QUESTION_WAIT, &catalog_query(sql)).await
-    }
-
-    /// Runs a query without which the client would lose its session. It outlasts a lock on a system
-    /// catalog, whatever the session's `lock_timeout` is, and ends when the connection is cut.
-    pub(crate) async fn insist(&mut self, sql: &[u8]) -> Result<Answer, Gone> {
-        loop {
-            let answer = self.repeat(Duration::MAX, sql).await?;
-            if !answer.is_locked_out() {
-                return Ok(answer);
-            }
-            Box::pin(tokio::time::sleep(limits::RETRY_PAUSE_MAX)).await;
-        }
-    }
-
-    /// Repeats a query that the session's own `statement_timeout` ended. That timeout may be
-    /// shorter than a turn of the processor, and one that ends a statement may hit the next.
-    async fn repeat(&mut self, wait: Duration, sql: &[u8]) -> Result<Answer, Gone> {
-        let mut answer = self.ask_within(wait, sql).await?;
-        for _ in 0..limits::SETTINGS_TRIES {
-            if !answer.is_cancelled() {
-                break;
-            }
-            answer = self.ask_within(wait, sql).await?;
-        }
-        Ok(answer)
-    }
-
-    async fn asked(&mut self, sql: &[u8]) -> Result<Answer, Gone> {
-        if self.is_ahead()
-            && let Some(answer) = Box::pin(self.answer_ahead(sql)).await?
-        {
-            return Ok(answer);
-        }
-        put(&mut self.end.out, b'Q', |out| {
-            out.extend_from_slice(sql);
-            out.extend_from_slice(b"\0");
-        });
-        self.unnamed = None;
-        self.exchange.sent(Kind::Query, true, Undo::Nothing);
-        self.settle().await
     }
 
     /// Reads until nothing is outstanding, of answers that are all the gateway's. Anything else for
@@ -542,6 +478,7 @@ impl Server {
         self.prepared.clear();
         self.unnamed = None;
         self.asks_xid = false;
+        self.own_queries = 0;
     }
 
     /// Adds the message that prepares a statement under a name, with the parameter types that the
@@ -590,6 +527,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
+    use crate::protocol::exchange::{Kind, Undo};
 
     /// A server that accepts a login. To any query it answers with a commit whose wait for copies
     /// was cancelled, all at once.

@@ -146,6 +146,8 @@ pub(crate) struct Exchange {
     undone: bool,
     /// Stop before an error even if the answer has begun, as nothing of it was passed on yet.
     pub(crate) to_the_end: bool,
+    /// A Bind of the client has succeeded in this attempt, so a statement may have had effects.
+    pub(crate) has_begun: bool,
     /// A message to send instead of the current one.
     instead: Option<Bytes>,
     /// The parameter types of the statement that the server is describing.
@@ -186,6 +188,7 @@ impl Default for Exchange {
             copies: false,
             undone: false,
             to_the_end: false,
+            has_begun: false,
             instead: None,
             parameters: Box::default(),
             cap: None,
@@ -456,6 +459,7 @@ impl Exchange {
                 }
             }
             b'1' | b'2' | b'3' | b'n' | b'T' => {
+                self.has_begun |= tag == b'2' && !ours;
                 if matches!(
                     (tag, head),
                     (b'1', Some(Kind::Parse))

@@ -104,6 +104,9 @@ pub(crate) enum Effect {
     ReadsLastValue,
     /// It is an `INSERT`, `UPDATE`, `DELETE` or `MERGE`, perhaps after `WITH`.
     ChangesRows,
+    /// It is the only one, and neither resets a setting nor pins its client. So it needs no connection
+    /// with the client's own startup parameters.
+    MayBorrow,
 }
 
 /// A set of effects, which only grows.
@@ -211,8 +214,7 @@ impl Group {
         }
         effects.add_if(Effect::ShowsToken, shows_token(script, text));
         effects.add_if(Effect::ReadsLastValue, script.recalls);
-        let changes_rows =
-            matches!(script.first, Verb::Insert | Verb::Update | Verb::Delete | Verb::Merge);
+        let changes_rows = kinds::is_dml(script.first);
         effects
             .add_if(Effect::ChangesRows, changes_rows || script.because == Why::DataModifyingCte);
         effects.add_if(Effect::Pins, kinds::stays(script, text));

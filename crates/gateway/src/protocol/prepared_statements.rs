@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::cmp::Reverse;
+use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
 use std::hash::BuildHasher;
 use std::rc::{Rc, Weak};
@@ -28,6 +29,8 @@ pub(crate) struct Statement {
     pub(crate) noisy: Cell<bool>,
     /// Some server has prepared it.
     pub(crate) proved: Cell<bool>,
+    /// Counts the Parse messages after which no server may use its earlier plans.
+    parses: Cell<u64>,
     /// The analysis of the statement's SQL text.
     pub(crate) script: Script,
     /// It has a constant such as `'now'`, which is computed when it is prepared. So it is not
@@ -38,6 +41,12 @@ pub(crate) struct Statement {
 }
 
 impl Statement {
+    /// Records a client's Parse. In PostgreSQL, that statement begins without plans. A kept one may have
+    /// a generic plan, with the results of `IMMUTABLE` functions in it.
+    pub(crate) fn outdate_plans(&self) {
+        self.parses.update(|count| count + 1);
+    }
+
     /// Bytes of a Parse message's body without the statement's name.
     pub(crate) fn parse_len(&self) -> usize {
         self.text.len() + 1 + self.types.len()
@@ -95,6 +104,8 @@ pub(crate) struct Statements {
     made: u64,
     /// The number of entries when dead ones were last removed.
     alive: usize,
+    /// Keeps the newest ones alive, because nothing else holds an unnamed statement for long.
+    recent: VecDeque<Rc<Statement>>,
 }
 
 impl Statements {
@@ -122,6 +133,7 @@ impl Statements {
             of,
             proved: Cell::new(false),
             noisy: Cell::new(false),
+            parses: Cell::new(0),
             script: sql::classify(text, options),
             of_its_moment: has_time_constant(text),
             infers: infers(text, types),
@@ -130,6 +142,10 @@ impl Statements {
         match self.by_hash.entry(hash) {
             Entry::Occupied(mut entry) => drop(entry.insert(Rc::downgrade(&statement))),
             Entry::Vacant(entry) => drop(entry.insert(Rc::downgrade(&statement))),
+        }
+        if statement.parse_len() <= limits::SHARED_MAX && !statement.of_its_moment {
+            self.recent.truncate(limits::RECENT_STATEMENTS - 1);
+            self.recent.push_front(Rc::clone(&statement));
         }
         if self.by_hash.len() > 2 * self.alive.max(limits::STATEMENTS_SWEPT) {
             self.by_hash.retain(|_, s| s.strong_count() > 0);
@@ -157,8 +173,19 @@ struct Known {
     state: State,
     /// When it was made, by the same clock.
     made: u64,
+    /// The statement's `parses` at that time.
+    parses: u64,
     /// The server's description of it.
     description: Option<Rc<Described>>,
+}
+
+impl Known {
+    fn state(&self) -> State {
+        match self.state {
+            State::There if self.parses != self.statement.parses.get() => State::Doubted,
+            state => state,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -194,7 +221,7 @@ impl Prepared {
     /// Notes a use and returns true, if the server surely has a statement that is up to date.
     pub(crate) fn is_there(&mut self, statement: &Rc<Statement>) -> bool {
         let known = self.known.get_mut(&Rc::as_ptr(statement));
-        let Some(known) = known.filter(|known| known.state == State::There) else { return false };
+        let Some(known) = known.filter(|known| known.state() == State::There) else { return false };
         self.clock += 1;
         known.used = self.clock;
         true
@@ -236,7 +263,7 @@ impl Prepared {
     /// Whether what the server has may be out of date.
     pub(crate) fn is_doubted(&self, statement: &Rc<Statement>) -> bool {
         let known = self.known.get(&Rc::as_ptr(statement));
-        known.is_some_and(|known| known.state == State::Doubted)
+        known.is_some_and(|known| known.state() == State::Doubted)
     }
 
     /// Whether its name has to be closed before it is prepared.
@@ -257,7 +284,9 @@ impl Prepared {
     fn set(&mut self, statement: &Rc<Statement>, state: State) {
         self.clock += 1;
         let (used, made) = (self.clock, self.clock);
-        let known = Known { statement: Rc::clone(statement), used, made, state, description: None };
+        let parses = statement.parses.get();
+        let known =
+            Known { statement: Rc::clone(statement), used, made, state, parses, description: None };
         if self.known.insert(Rc::as_ptr(statement), known).is_none() {
             self.bytes += statement.parse_len();
         }
@@ -328,6 +357,7 @@ mod tests {
         assert_ne!(a.name, c.name);
         let name = a.name.clone();
         drop((a, b));
+        statements.recent.clear();
         let again = statements.intern((b"SELECT 1", &[0, 0], 0), &options());
         assert_ne!(again.name, name, "a name is never used for two texts");
     }

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
+use quorate_wire::Startup;
 
 use crate::transaction::hidden_warnings;
 
@@ -14,11 +15,11 @@ use crate::transaction::hidden_warnings;
 type Text = Box<[u8]>;
 
 /// Settings by lower-case name, with their values as `current_setting` gives them.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Settings {
-    all: BTreeMap<Text, Text>,
-    /// See [`Settings::mark`].
+    /// See [`Settings::mark`]. It comes first, because it decides most comparisons.
     mark: u64,
+    all: BTreeMap<Text, Text>,
     /// See [`Settings::hides_warnings`].
     hides_warnings: Option<bool>,
 }
@@ -29,7 +30,45 @@ const ROLE: &[u8] = b"role";
 /// The setting that says what bytes beyond ASCII mean.
 pub(crate) const ENCODING: &[u8] = b"client_encoding";
 
+/// The end of a query for the settings that a session has made, as far as PostgreSQL lists them. It
+/// counts the modes of a transaction among those.
+pub(crate) const MADE_IN_SESSION: &str = "FROM pg_catalog.pg_show_all_settings() \
+    WHERE source OPERATOR(pg_catalog.=) 'session' AND name OPERATOR(pg_catalog.<>) ALL \
+    ('{transaction_isolation,transaction_read_only,transaction_deferrable}'::pg_catalog.text[])";
+
+/// Whether a server gets a client's login setting in its startup packet. Clients that differ only in
+/// the others share all connections.
+fn is_for_startup(name: &[u8]) -> bool {
+    // In a packet, these names are no settings: `-c user=postgres` would choose the role.
+    let is_special = matches!(name, b"" | b"user" | b"database" | b"options" | b"replication")
+        || name.starts_with(b"_pq_.");
+    // The event triggers of regions read `quorate.local`.
+    let is_for_gateway = name.starts_with(b"quorate.") && name != b"quorate.local";
+    !(is_special || is_for_gateway || name == b"application_name")
+}
+
 impl Settings {
+    /// Those of a client's login settings that a server gets in its startup packet.
+    pub(crate) fn for_startup(self: &Rc<Self>) -> Rc<Self> {
+        self.with(
+            self.iter().filter(|(name, _)| !is_for_startup(name)).map(|(name, _)| (name, None)),
+        )
+    }
+
+    /// A startup packet with such settings, still without a user and a database.
+    pub(crate) fn as_packet(&self) -> Startup {
+        let mut packet = Startup::new(&[]);
+        let others = self.iter().filter(|(name, _)| *name != ROLE && is_for_startup(name));
+        for (name, value) in others.chain(self.get(ROLE).map(|role| (ROLE, role))) {
+            packet.parameters.push((Bytes::copy_from_slice(name), Bytes::copy_from_slice(value)));
+        }
+        packet
+    }
+
+    pub(crate) fn changes_role(&self) -> bool {
+        self.get(ROLE).or(self.get(b"session_authorization")).is_some()
+    }
+
     pub(crate) fn get(&self, name: &[u8]) -> Option<&[u8]> {
         self.all.get(name).map(|value| &value[..])
     }
@@ -86,34 +125,56 @@ impl Settings {
             return None;
         }
         let mut sql = BytesMut::new();
-        // Some settings can only be changed by the login role.
-        if have.get(ROLE).is_some() {
-            sql.put_slice(b"RESET ROLE;");
+        // Some settings can only be changed by the login role. `RESET ROLE` may lead to another.
+        match (have.get(ROLE), want.get(ROLE)) {
+            (Some(_), Some(_)) => sql.put_slice(b"SET ROLE NONE;"),
+            (Some(_), None) => sql.put_slice(b"RESET ROLE;"),
+            (None, _) => {}
         }
-        for (name, _) in have.iter().filter(|(n, _)| *n != ROLE && want.get(n).is_none()) {
-            sql.put_slice(b"RESET ");
-            put_name(&mut sql, name);
-            sql.put_u8(b';');
-        }
-        let of = |name: &'static [u8]| want.get(name).map(|value| (name, value));
-        let recoded = have.get(ENCODING) != want.get(ENCODING);
-        let encoding = of(ENCODING).filter(|_| recoded);
-        let differs = |(name, value): &(&[u8], &[u8])| {
-            have.get(name) != Some(*value) || recoded && !value.is_ascii()
-        };
-        let others = want.iter().filter(|(name, _)| *name != ROLE && *name != ENCODING);
-        for (name, value) in encoding.into_iter().chain(others.filter(differs)).chain(of(ROLE)) {
-            sql.put_slice(b"SELECT pg_catalog.set_config(");
-            put_literal(&mut sql, name);
-            sql.put_u8(b',');
-            match recoded && !value.is_ascii() {
-                true => put_recoded(&mut sql, value),
-                false => put_literal(&mut sql, value),
-            }
-            sql.put_slice(b",false);");
+        let recoded = put_changes(&mut sql, have, want);
+        if let Some(role) = want.get(ROLE) {
+            put_set(&mut sql, (ROLE, role), recoded);
         }
         Some(sql)
     }
+
+    /// The same for settings that only the session's `role` may make. `None` without a role.
+    pub(crate) fn change_as_role(have: &Self, want: &Self) -> Option<BytesMut> {
+        let mut sql = BytesMut::new();
+        put_set(&mut sql, (ROLE, want.get(ROLE)?), false);
+        put_changes(&mut sql, have, want);
+        Some(sql)
+    }
+}
+
+/// Adds the changes of all settings but the role. Returns whether the encoding is among them.
+fn put_changes(sql: &mut BytesMut, have: &Settings, want: &Settings) -> bool {
+    for (name, _) in have.iter().filter(|(n, _)| *n != ROLE && want.get(n).is_none()) {
+        sql.put_slice(b"RESET ");
+        put_name(sql, name);
+        sql.put_u8(b';');
+    }
+    let recoded = have.get(ENCODING) != want.get(ENCODING);
+    let encoding = want.get(ENCODING).map(|value| (ENCODING, value)).filter(|_| recoded);
+    let differs = |(name, value): &(&[u8], &[u8])| {
+        have.get(name) != Some(*value) || recoded && !value.is_ascii()
+    };
+    let others = want.iter().filter(|(name, _)| *name != ROLE && *name != ENCODING);
+    for setting in encoding.into_iter().chain(others.filter(differs)) {
+        put_set(sql, setting, recoded);
+    }
+    recoded
+}
+
+fn put_set(sql: &mut BytesMut, (name, value): (&[u8], &[u8]), recoded: bool) {
+    sql.put_slice(b"SELECT pg_catalog.set_config(");
+    put_literal(sql, name);
+    sql.put_u8(b',');
+    match recoded && !value.is_ascii() {
+        true => put_recoded(sql, value),
+        false => put_literal(sql, value),
+    }
+    sql.put_slice(b",false);");
 }
 
 /// A name as SQL, its parts quoted: `app.user` becomes `"app"."user"`.
@@ -205,7 +266,7 @@ mod tests {
         let b = settings(&[("role", "boss"), ("zero", "2")]);
         assert_eq!(
             change(&a, &b).unwrap(),
-            "RESET ROLE;SELECT pg_catalog.set_config('zero','2',false);\
+            "SET ROLE NONE;SELECT pg_catalog.set_config('zero','2',false);\
              SELECT pg_catalog.set_config('role','boss',false);"
         );
         // The role is made again although it is the same: it was left.
@@ -222,6 +283,16 @@ mod tests {
         assert_eq!(change(&a, &b).unwrap(), format!("RESET \"client_encoding\";{made}"));
         let encoding = "SELECT pg_catalog.set_config('client_encoding','LATIN1',false);";
         assert_eq!(change(&b, &a).unwrap(), format!("{encoding}{made}"));
+    }
+
+    #[test]
+    fn no_setting_chooses_the_login_of_a_startup_packet() {
+        let names = ["user", "database", "options", "replication", "_pq_.a", "application_name"];
+        let mut pairs = Vec::from(names.map(|name| (name, "postgres")));
+        pairs.extend([("role", "clerk"), ("search_path", "acme"), ("quorate.sticky_key", "7")]);
+        let expected = Startup::new(&[("search_path", "acme"), ("role", "clerk")]);
+        assert_eq!(settings(&pairs).as_packet().encode(), expected.encode());
+        assert_eq!(settings(&pairs).for_startup().iter().len(), 2);
     }
 
     #[test]

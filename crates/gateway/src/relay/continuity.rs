@@ -34,6 +34,11 @@ impl Relay<'_> {
     /// Before a message is handled: a request in a block that has only read may begin with it.
     #[inline]
     pub(super) fn watch_message(&mut self) {
+        let cancelled = &self.client.handle.cancelled;
+        if cancelled.get() && self.usage.consumed() > 0 && self.server.exchange.is_quiet() {
+            // That was for an earlier request.
+            cancelled.set(false);
+        }
         if self.client.transaction.block_reads.is_resumable()
             && self.client.holdback.is_transparent()
             && self.server.exchange.is_quiet()

@@ -201,6 +201,7 @@ pub(crate) fn wrong_value(name: &[u8], value: &[u8], worker: &Worker) -> Option<
             "Use a token that SHOW quorate.token has returned in this cluster.",
         ),
         "quorate.gateway" => (false, "Set quorate.gateway in the connection string."),
+        "quorate.mode" => (false, "Set quorate.mode in the connection string."),
         // The event triggers of regions read the second one.
         "quorate.sticky_key" | "quorate.local" => return None,
         read_options::WRITES_WHEN_FULL => (read_options::flag(value).is_some(), "Use on or off."),

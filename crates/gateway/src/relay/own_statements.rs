@@ -1,5 +1,5 @@
 //! Runs the gateway's own statements among a client's messages, and leaves the protocol's state as it
-//! was. No other code sends an Execute of its own.
+//! was. No other code sends an Execute of its own there.
 //!
 //! | the client has open | an Execute                                  | a Sync            |
 //! |---------------------|---------------------------------------------|-------------------|
@@ -38,21 +38,7 @@ pub(crate) enum Before {
 }
 
 impl Server {
-    /// Prepares a statement of the gateway.
-    pub(crate) fn prepare_own(&mut self, name: &[u8], text: &[u8]) {
-        let Server { exchange, end, .. } = self;
-        // The server may have it from an earlier transaction.
-        exchange.sent(Kind::Close, true, Undo::Nothing);
-        Server::put_close(&mut end.out, name);
-        exchange.sent(Kind::Parse, true, Undo::Nothing);
-        put(&mut end.out, b'P', |out| {
-            put_cstr(out, name);
-            put_cstr(out, text);
-            out.put_u16(0);
-        });
-    }
-
-    /// Runs such a statement after everything sent so far. Returns whether the client's next message
+    /// Runs a prepared statement of the gateway after everything sent so far. Returns whether the client's next message
     /// must wait for the answer.
     pub(crate) fn run_own(&mut self, name: &[u8], before: Before, flow: &mut Flow) -> bool {
         run(&mut self.exchange, &mut self.end.out, flow, name, before)

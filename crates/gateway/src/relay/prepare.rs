@@ -9,7 +9,7 @@ use quorate_wire::sql::{Access, Leaves};
 
 use crate::client::{Client, message_group};
 use crate::limits;
-use crate::pool::server::{Server, Unnamed};
+use crate::pool::server::{Part, Server, Unnamed};
 use crate::protocol::exchange::{Kind, Undo, Whose};
 use crate::protocol::prepared_statements::{Described, Statement};
 use crate::relay::statement_effects::frees_names;
@@ -90,7 +90,7 @@ impl Preparer {
             && !statement.noisy.get()
             && !client.transaction.changes_texts()
             && !server.prepared.is_doubted(statement);
-        if has && plain && certain && (client.holdback.is_active() || in_block) {
+        if has && plain && certain && (can_repair(client, server) || in_block) {
             self.note_reuse(statement);
             if let (Whose::Named(name), Some(is)) = (&whose, server.prepared.description(statement))
             {
@@ -199,12 +199,18 @@ impl Preparer {
     }
 }
 
+/// Whether the request can be repeated if a kept statement proves outdated. On the writer, an earlier
+/// statement of a batch has run by then.
+fn can_repair(client: &Client, server: &Server) -> bool {
+    client.holdback.is_active() && (server.part == Part::Replica || !server.exchange.to_the_end)
+}
+
 /// Whether an unnamed statement may use one that the server has kept. A kept statement that
 /// returns rows fails when its tables have changed, which can be repaired only while the
 /// request can be repeated. And a write must not use a parameter type that its column had once.
 pub(crate) fn may_share(client: &Client, server: &Server, statement: &Statement) -> bool {
     client.account.spec().reuse_unnamed
-            && (!statement.script.returns_rows || client.holdback.is_active())
+            && (!statement.script.returns_rows || can_repair(client, server))
             && (!statement.infers || statement.script.access == Access::Read)
             && !statement.of_its_moment
             && !client.transaction.changes_texts()

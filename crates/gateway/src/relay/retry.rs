@@ -47,8 +47,10 @@ pub(crate) fn refused(relay: &mut Relay<'_>, code: [u8; 5], group: &Group) -> Op
         };
     }
     // Tables may have changed since this statement was prepared. If it fails when prepared again,
-    // the error is real.
-    (is_stale(code) && relay.preparer.discard_reused(relay.server)).then_some(After::Again)
+    // the error is real. PostgreSQL finds such a change at the Bind, and a later error may follow effects
+    // that no rollback undoes.
+    let is_outdated = is_stale(code) && !relay.server.exchange.has_begun;
+    (is_outdated && relay.preparer.discard_reused(relay.server)).then_some(After::Again)
 }
 
 /// Whether an error is about the files of one host: a missing library or dictionary, a failed read

@@ -10,8 +10,9 @@ use quorate_wire::sql::{Deallocate, Leaves, Script, Verb, Why};
 
 use crate::catalog::local::can_reach;
 use crate::catalog::{Code, Reach};
-use crate::client::reached_code;
+use crate::client::{message_group, reached_code};
 use crate::pool::server::Part;
+use crate::protocol::bound_settings::with_bound_values;
 use crate::protocol::exchange::{Kind, Undo};
 use crate::protocol::prepared_statements::Statement;
 use crate::protocol::settings::TEMP_BUFFERS;
@@ -56,6 +57,22 @@ impl Relay<'_> {
         self.quorum_wait.after((script, sql), reach, client, self.server);
         if !is_plain(script) {
             self.record_session_effects((script, sql), requests);
+        }
+    }
+
+    /// The same for a statement with the values of its Bind.
+    #[inline]
+    pub(super) fn record_bound_effects(&mut self, statement: &Statement, values: &[u8]) {
+        let Statement { script, text, types, .. } = statement;
+        let is_open = script.configures
+            && script.leaves.has(Leaves::SETTING)
+            && self.client.options.dialect.is_standard();
+        match is_open.then(|| with_bound_values(text, values)).flatten() {
+            Some(text) => {
+                let script = message_group::classify(self.client, &text, true);
+                self.record_effects(&script, &text, types);
+            }
+            None => self.record_effects(script, text, types),
         }
     }
 
@@ -137,16 +154,16 @@ impl Relay<'_> {
     }
 
     /// Notes that a setting, or all of them, return to the values of the login. Outside of a block,
-    /// the client gets these reported instead of the server's.
+    /// the client gets those reported that the server does not know.
     fn reports_login_value(&mut self, name: Option<&[u8]>) {
-        let exchange = &mut self.server.exchange;
-        if exchange.status != Status::Idle {
+        if self.server.exchange.status != Status::Idle {
             return;
         }
         let greeted = &self.client.login.greeting;
-        let back = &mut exchange.back;
         for of in greeted.reported.keys() {
-            let is_meant = name.is_none_or(|name| of.eq_ignore_ascii_case(name));
+            let is_meant = name.is_none_or(|name| of.eq_ignore_ascii_case(name))
+                && self.client.lacks_login_value(self.server, &of.to_ascii_lowercase());
+            let back = &mut self.server.exchange.back;
             if is_meant && !back.iter().any(|(known, _)| known == of) {
                 back.extend(greeted.login_parameter(of).map(|told| (of.clone(), told)));
             }

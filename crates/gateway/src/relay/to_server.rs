@@ -408,7 +408,7 @@ impl Relay<'_> {
         }
         let Self { worker, client, server, flow, .. } = self;
         transaction_id::in_pipeline(worker, client, server, flow, script);
-        self.record_effects(script, &statement.text, &statement.types);
+        self.record_bound_effects(&statement, values);
         let reads = &mut self.client.transaction.block_reads;
         reads.after_bind(portal, script, &statement.text, &statement.types);
         if reads.is_recording() && (!message.is_whole() || has_time_constant(values)) {

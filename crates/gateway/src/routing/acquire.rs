@@ -209,7 +209,7 @@ async fn find(
                     && !group.many =>
             {
                 client.routing.route.set(Route::Replica);
-                return Box::pin(any(worker, &client.account, &client.settings)).await;
+                return Box::pin(any(worker, &client.account, &client.demand(group))).await;
             }
             Way::Writer(because) if view.follows.is_some() => {
                 let reads = client.options.only_reads.is_some()
@@ -235,9 +235,9 @@ async fn find(
                 Err(refused) => refused,
             },
             Way::Replica { node, incarnation } => {
-                let (account, settings) = (&client.account, &client.settings);
+                let account = &client.account;
                 let which = (node, incarnation);
-                let found = replica(worker, (account, settings), &view, which).await;
+                let found = replica(worker, (account, &client.demand(group)), &view, which).await;
                 if account.paused.get() {
                     // Paused during the wait: wait for the end of the pause, then choose again.
                     found.into_iter().for_each(|server| account.put(server));
@@ -309,7 +309,7 @@ pub(crate) fn at_once(worker: &Worker, client: &Client, group: &Group) -> Option
                 _ if is_suitable(worker, client, &view, node) => None,
                 _ => return None,
             };
-            let server = client.account.pool(node).at_hand(Part::Replica, &client.settings)?;
+            let server = client.account.pool(node).at_hand(Part::Replica, &client.demand(group))?;
             // The view describes an earlier start of that server.
             (server.incarnation == incarnation).then(|| {
                 record_replica(worker, client, node, &view);
@@ -385,10 +385,14 @@ pub(crate) fn looks_back(group: &Group) -> bool {
     (group.access == Access::Read || group.block.begins) && !group.only.uses_setting() && !ours
 }
 
-/// The error for such a group if a failover lost what the session wrote or saw.
+/// The error for a group if a failover lost what its session wrote or saw. A write may rely on that
+/// whatever the level for reads is, as when it deletes the rows that the session has copied.
 fn history_lost(client: &Client, view: &View, group: &Group) -> Option<Report> {
-    let any = client.options.reads.consistency == Consistency::Eventual;
-    if any || !looks_back(group) { None } else { client.history.position(view).err() }
+    let reads = looks_back(group) && client.options.reads.consistency != Consistency::Eventual;
+    let writes = group.access == Access::Write
+        && (group.has(Effect::NeedsWriter) || !group.whole)
+        && !group.only.uses_setting();
+    if reads || writes { client.history.position(view).err() } else { None }
 }
 
 /// A free connection to the present writer, for a session that need not wait for any commit.
@@ -399,9 +403,10 @@ fn at_hand(client: &Client, view: &View, group: &Group) -> Option<Box<Server>> {
         // The client does not need the connection that is reserved for it, and others wait.
         pool.forgets(client.handle.id);
     }
-    let own =
-        client.values.keeps.then(|| pool.own(sequences::sequence_user(client), part)).flatten();
-    let server = own.or_else(|| pool.at_hand(part, &client.settings))?;
+    let demand = client.demand(group);
+    let own = || pool.own(sequences::sequence_user(client), part, &demand);
+    let own = client.values.keeps.then(own).flatten();
+    let server = own.or_else(|| pool.at_hand(part, &demand))?;
     // The gate closes before the view changes.
     (!server.is_over()).then_some(server)
 }
@@ -428,7 +433,7 @@ pub(crate) async fn present_writer(
     client: &Client,
     group: &Group,
 ) -> Acquired {
-    let server = writer(worker, &client.account, &client.settings).await?;
+    let server = writer(worker, &client.account, &client.demand(group)).await?;
     match history_lost(client, &worker.view(), group) {
         Some(lost) => Err(Box::new(lost)),
         None => Ok(server),

@@ -15,6 +15,7 @@ use quorate_wire::backend::Report;
 use crate::client::Client;
 use crate::client::history::{HISTORY_LOST, Shown, Xid, present};
 use crate::limits;
+use crate::pool::demand::Fit;
 use crate::pool::server::{Answer, Gone, Part, Server};
 use crate::protocol::group::{Effect, Group};
 use crate::routing::acquire::{looks_back, present_writer};
@@ -116,7 +117,7 @@ pub(crate) async fn find_position(
     let mut tries = 0;
     while tries <= limits::RETRIES_MAX {
         let mut server =
-            server_connection::writer(worker, &client.account, &client.settings).await?;
+            server_connection::writer(worker, &client.account, &client.demand_of(Fit::Any)).await?;
         let Part::Writer(term) = server.part else { break };
         // Dead idle connections do not count as tries: a pool has only so many.
         tries += u32::from(!server.pooled);
@@ -234,7 +235,7 @@ async fn told(
 ) -> Option<Vec<Xid>> {
     let view = worker.view();
     for which in by_progress(&view) {
-        let of = (&client.account, &client.settings);
+        let of = (&client.account, &client.demand_of(Fit::Any));
         let Ok(mut server) = replica(worker, of, &view, which).await else { continue };
         let sighting = client.history.sighting().filter(|seen| seen.is_of(which.0, which.1));
         let lsn =

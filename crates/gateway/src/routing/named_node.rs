@@ -93,7 +93,8 @@ async fn named(worker: &Rc<Worker>, client: &Client, group: &Group, node: NodeId
     }
     let found = view.replicas.iter().find(|r| r.node == node);
     let found = found.ok_or_else(|| unavailable("the node is unknown or answers no reads"))?;
-    match replica(worker, (account, &client.settings), &view, (node, found.incarnation)).await {
+    let demand = client.demand(&Group::nothing());
+    match replica(worker, (account, &demand), &view, (node, found.incarnation)).await {
         Ok(server) => {
             record_replica(worker, client, node, &view);
             Ok(server)

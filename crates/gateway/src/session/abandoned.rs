@@ -37,7 +37,8 @@ pub(super) async fn finish(worker: &Worker, client: &Client, mut server: Box<Ser
 
 /// Whether an abandoned block may have left state in its server's session.
 fn leaves_state(client: &Client) -> bool {
-    client.is_pinned() || client.transaction.changes_settings() || client.transaction.has_residue()
+    let transaction = &client.transaction;
+    client.is_pinned() || transaction.changes_settings() || transaction.may_leave_state()
 }
 
 /// Returns the connection to its pool, unless it may have run code that the catalog lacks.
@@ -52,7 +53,8 @@ pub(super) fn put_back(worker: &Worker, account: &Account, mut server: Box<Serve
 async fn clear(server: &mut Server) -> Result<bool, Gone> {
     let cleared = server.ask(b"DISCARD ALL").await?.failed().is_none();
     server.forget_statements();
-    (server.applied, server.drawn) = (Rc::default(), Drawn::Nobody);
+    server.after_reset();
+    server.drawn = Drawn::Nobody;
     // Notifications and the like were for the former client.
     server.end.stash.clear();
     Ok(cleared)

@@ -87,12 +87,8 @@ pub(crate) async fn linked(
                         // Settings that were reset return to this client's login values.
                         match Box::pin(settings(relay.client, relay.server)).await {
                             Ok(()) => {}
-                            Err(Unset::Wrong(why)) => {
-                                tracing::info!("cannot restore a client's settings: {why}");
-                                Unset::Wrong(why).report(relay.client);
-                            }
-                            Err(emptied @ Unset::Emptied) => {
-                                return Err(End::Error(Box::new(emptied.report(client))));
+                            Err(unset @ (Unset::Wrong(_) | Unset::Emptied)) => {
+                                return Err(End::Error(Box::new(unset.report())));
                             }
                             Err(Unset::Gone(gone)) => {
                                 let why = gone.sentence();
@@ -232,16 +228,18 @@ fn begin(
     }
     client.holdback.begin(holds, request);
     // A replica may still cancel what it has begun to answer.
+    server.exchange.has_begun = false;
     server.exchange.to_the_end = holds != Holds::Nothing && (group.many || !on_writer);
     let spec = client.account.spec();
     server.exchange.cap = spec.cap();
     // A result is only known to be too large once it is there, so nothing may be sent behind it.
-    // And a comment is for its own group, not for the groups behind it.
+    // A comment is for its own group, and the next group may not be able to borrow a connection.
     let one_at_a_time = !on_writer
         || server.exchange.cap.is_some()
         || client.options.only_reads.is_some()
         || group.directive.is_some()
-        || client.routing.repeats_read;
+        || client.routing.repeats_read
+        || client.borrows(server);
     server.exchange.only_reads = client.options.only_reads.clone();
     server.exchange.full = match client.routing.repeats_read {
         true => Some(repeated_read::unknown().encode().freeze()),

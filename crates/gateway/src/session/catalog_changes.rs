@@ -190,6 +190,7 @@ fn can_go_on(worker: &Worker, client: &Client, server: &Server) -> bool {
     needs_writer
         && next.directive.is_none()
         && client.options.only_reads.is_none()
+        && (client.is_pinned() || !client.borrows(server))
         && !(is_held || server.forced || client.transaction.changes_settings())
 }
 

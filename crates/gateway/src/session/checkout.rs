@@ -16,10 +16,10 @@ use crate::client::outcome::After;
 use crate::client::{Client, planned_work, sequences};
 use crate::failover::no_server::turn_away;
 use crate::limits;
-use crate::pool::server::{Gone, Part, Server};
+use crate::pool::server::{Gone, NotApplied, Part, Server};
 use crate::protocol::commit_floor::raised;
 use crate::protocol::group::Group;
-use crate::protocol::settings::{Settings, TEMP_BUFFERS};
+use crate::protocol::settings::TEMP_BUFFERS;
 use crate::routing::acquire::acquire;
 use crate::routing::{disk_full, monotonic_reads, read_only};
 use crate::session::attempt::unused;
@@ -30,7 +30,7 @@ use crate::worker::server_connection::Acquired;
 use crate::worker::thread::Worker;
 
 /// The Terminate message.
-const GOODBYE: &[u8] = b"X\0\0\0\x04";
+pub(super) const GOODBYE: &[u8] = b"X\0\0\0\x04";
 
 /// Finds a server connection, unless one is `at_hand`, and prepares it for the client. Otherwise
 /// returns what to do with the group.
@@ -41,8 +41,9 @@ pub(crate) async fn server(
     at_hand: Option<Box<Server>>,
     (retries, failed): (u32, &[NodeId]),
 ) -> Result<Box<Server>, After> {
-    client.handle.cancelled.set(false);
     client.handle.state.set(State::Waiting);
+    // Before the search, because the floor is a part of the startup parameters.
+    raise_to_floor(client);
     let handle = Rc::clone(&client.handle);
     let (acquired, waited) =
         waited(&handle, pin!(found(worker, client, group, at_hand, failed))).await;
@@ -97,9 +98,13 @@ pub(crate) async fn server(
                 false => After::OnWriter,
             });
         }
+        // The cause may be what another client has left in that session.
+        Err(Unset::Wrong(_)) if server.pooled => {
+            client.routing.needs_new = true;
+            return Err(After::Stale);
+        }
         Err(unset) => {
-            let report = unset.report(client);
-            turn_away(worker, client, group, report);
+            turn_away(worker, client, group, unset.report());
             return Err(After::Done);
         }
     }
@@ -110,7 +115,7 @@ pub(crate) async fn server(
         }
         server.forced = true;
     }
-    if client.handle.cancelled.take() {
+    if client.handle.cancelled.get() {
         client.account.put(server);
         turn_away(worker, client, group, cancelled());
         return Err(After::Done);
@@ -163,7 +168,7 @@ async fn waited(
 ) -> (Acquired, bool) {
     let mut waited = false;
     let acquired = std::future::poll_fn(|cx| {
-        if handle.cancelled.take() || handle.killed.get() {
+        if handle.cancelled.get() || handle.killed.get() {
             return Poll::Ready(Err(Box::new(cancelled())));
         }
         let acquired = acquiring.as_mut().poll(cx);
@@ -176,9 +181,9 @@ async fn waited(
     (acquired.await, waited)
 }
 
-fn cancelled() -> Report {
+pub(super) fn cancelled() -> Report {
     Report::error("57014", "canceling statement due to user request")
-        .detail("The statement was still waiting for a server connection: nothing ran.")
+        .detail("The statement was waiting for a server connection, and has no effect.")
 }
 
 /// Warns a client when its replica is later than the contract allows: now and then, as it may read
@@ -210,16 +215,9 @@ pub(crate) async fn settings(client: &mut Client, server: &mut Server) -> Result
     if unlogged_tables::is_new_writer(client, server) && !unlogged_tables::admit(client, server) {
         return Err(Unset::Emptied);
     }
-    if client.handle.raise.replace(false) {
-        raise_to_floor(client);
-    }
-    if let Some(sql) = Settings::change(&server.applied, &client.settings)
-        && let Some(why) = server.insist(&sql).await?.failed()
-    {
-        // The settings of this connection are unknown now.
-        return Err(Unset::Wrong(why));
-    }
-    server.applied = Rc::clone(&client.settings);
+    raise_to_floor(client);
+    client.routing.needs_new = false;
+    server.apply(server.origin.target(&client.settings, &client.login.settings)).await?;
     (server.forced, server.exchange.full) = (false, None);
     if client.options.only_reads.is_some() && server.part != Part::Replica {
         read_only::force(server).await?;
@@ -243,10 +241,18 @@ impl From<Gone> for Unset {
     }
 }
 
+impl From<NotApplied> for Unset {
+    fn from(error: NotApplied) -> Self {
+        match error {
+            NotApplied::Gone(gone) => Unset::Gone(gone),
+            NotApplied::Rejected(why) => Unset::Wrong(why),
+        }
+    }
+}
+
 impl Unset {
-    /// The error for the client. If its settings were rejected, its session returns to those of the
-    /// login.
-    pub(crate) fn report(self, client: &mut Client) -> Report {
+    /// The error for the client. A session never goes on without its settings.
+    pub(crate) fn report(self) -> Report {
         match self {
             Unset::Gone(_) => {
                 Report::error("57P03", "the gateway lost the server before sending the statement")
@@ -254,15 +260,8 @@ impl Unset {
             }
             Unset::Emptied => unlogged_tables::error(),
             Unset::Wrong(why) => {
-                client.settings = Rc::clone(&client.login.settings);
-                client.read_settings();
-                let message = format!("cannot restore the session's settings: {why}");
-                Report::error("55000", message)
-                    .detail(
-                        "The gateway reset the session's settings to their values at login. \
-                         Nothing ran.",
-                    )
-                    .hint("Repeat the SET statements that you still need, then go on.")
+                Report::fatal("55000", format!("cannot restore the session's settings: {why}"))
+                    .hint("Nothing ran. Reconnect and set the session up again.")
             }
         }
     }
@@ -270,7 +269,11 @@ impl Unset {
 
 /// Raises a session's settings after the floor was changed.
 fn raise_to_floor(client: &mut Client) {
+    if !client.handle.raise.replace(false) {
+        return;
+    }
     let floor = client.account.spec().floor;
     client.settings = raised(&client.settings, floor);
     client.login.settings = raised(&client.login.settings, floor);
+    client.login.startup = raised(&client.login.startup, floor);
 }

@@ -15,7 +15,7 @@ use crate::protocol::commit_floor;
 use crate::protocol::settings::{TOKEN, put_literal};
 use crate::routing::{monotonic_reads, read_only};
 use crate::session::catalog_changes;
-use crate::session::inspection::{fitting, look, put_len};
+use crate::session::inspection::{self, fitting, put_len};
 use crate::transaction::{
     ChangedSettings, Cleanup, Outcome, Pin, Residue, SettingsToRead, TransactionState, Unlisted,
 };
@@ -45,6 +45,7 @@ pub(crate) async fn tidy(
         on_replica: server.part == Part::Replica,
         keeps_sight: client.options.reads.consistency.keeps_sight(),
         pinned: pin.filter(|_| !has_long).map(|_| client.handle.unlisted.get()),
+        listed: client.handle.listed.get(),
     });
     let next = tidy_up(worker, client, server, cleanup, is_judged).await;
     match next {
@@ -93,25 +94,28 @@ async fn tidy_up(
     }
     if cleanup.is_discarded {
         discarded(client, server);
+        // As in PostgreSQL, the client has lost those.
+        server.origin.by_trigger().for_each(|name| cleanup.settings.changed.suspect(name));
     }
     // The pin itself stays until the inspection has its answer.
     let had_unlisted = cleanup.unpins && client.handle.unlisted.take() != Unlisted::Nothing;
     if cleanup.deallocates {
         Box::pin(deallocate_all(server)).await?;
     }
-    if cleanup.inspects.contains(Reach::SETTING) || cleanup.settings.changed.resets_all() {
+    if cleanup.settings.changed.resets_all() {
+        server.lasting |= !server.origin.is_restorable();
+    }
+    if inspection::lists_settings(&cleanup) || cleanup.settings.changed.resets_all() {
         all_settings(client, server, &mut cleanup.settings.changed);
     }
     if !cleanup.settings.changed.is_empty() {
         Box::pin(learn(worker, client, server, &cleanup.settings)).await?;
     }
-    if cleanup.residue != Residue::None || cleanup.reach.contains(Reach::HANDLE) {
-        // Unknown code may have deallocated prepared statements.
-        server.prepared.doubt_all();
+    if pin.is_some() {
+        remember_names(client, &mut cleanup);
     }
     if !cleanup.inspects.is_empty() {
-        server.asks_xid &= !cleanup.inspects.contains(Reach::HANDLE);
-        Box::pin(look(client, server, &cleanup, pin)).await?;
+        Box::pin(inspection::run(worker, client, server, &cleanup, pin)).await?;
     }
     let is_unlistable = cleanup.residue == Residue::Unlistable;
     let floor = client.account.spec().floor;
@@ -127,6 +131,9 @@ async fn tidy_up(
         if is_unlistable {
             client.handle.unlisted.set(Unlisted::Anything);
         }
+        if cleanup.resets {
+            client.handle.listed.set(Reach::LISTED);
+        }
         // The gateway's own query would drop a long unnamed statement, which may be the reason for
         // the pin.
         let can_ask = !matches!(server.unnamed, Some(Unnamed::Long));
@@ -136,7 +143,7 @@ async fn tidy_up(
             Box::pin(sequences::forget(server)).await?;
         }
         match (&mut server.place, client.account.spec().mode) {
-            (Some(place), PoolMode::Transaction) => place.pin(worker.now()),
+            (Some(place), PoolMode::Transaction | PoolMode::Direct) => place.pin(worker.now()),
             // There, the size limits the clients.
             (Some(place), PoolMode::Session) => place.unpin(),
             (None, _) => {}
@@ -147,11 +154,12 @@ async fn tidy_up(
         // On its own connection, the client could read everything that it wrote.
         client.history.wrote_unreported();
     }
+    if pin.is_some() {
+        client.recent.named_settings.clear();
+    }
     // The client's own `RESET ALL` may have been bound, but never executed.
-    let hides_settings =
-        is_judged && cleanup.reach.intersects(Reach::ANY_STATEMENT | Reach::HIDDEN_SETTING);
-    if had_unlisted || is_unlistable || hides_settings {
-        Box::pin(reset(server)).await?;
+    if had_unlisted || is_judged && cleanup.resets || is_unlistable {
+        Box::pin(reset(client, server)).await?;
     }
     if (pin.is_some() || cleanup.has_written) && server.part != Part::Replica {
         sequences::note_values(worker, client, server);
@@ -168,15 +176,32 @@ async fn deallocate_all(server: &mut Server) -> Result<(), Gone> {
     }
 }
 
-/// Resets settings that code may have made unnoticed, before another client gets the session.
-async fn reset(server: &mut Server) -> Result<(), Gone> {
-    match server.insist(b"RESET ROLE; RESET ALL").await?.failed() {
-        Some(why) => Err(Gone::Lost(format!("RESET ALL failed: {why}"))),
-        None => {
-            server.applied = Rc::default();
-            Ok(())
-        }
+/// Keeps the names of custom settings that a pinned client's statements mention, and lets the inspection
+/// ask for all of them.
+fn remember_names(client: &mut Client, cleanup: &mut Cleanup) {
+    let named = &mut client.recent.named_settings;
+    let changed = cleanup.settings.changed.names().filter(|name| name.contains(&b'.'));
+    let room = limits::SETTINGS_IN_CODE_MAX.saturating_sub(named.len());
+    let all = changed.chain(cleanup.settings_in_code.iter().map(|name| &name[..]));
+    let new: Vec<_> = all.filter(|name| !named.contains(*name)).take(room).map(Box::from).collect();
+    named.extend(new);
+    if cleanup.inspects.contains(Reach::SETTING) {
+        cleanup.settings_in_code.extend(named.iter().cloned());
     }
+}
+
+/// Resets settings that code may have made unnoticed, before another client gets the session. The same
+/// query restores this client's, because it is the most likely next one.
+async fn reset(client: &Client, server: &mut Server) -> Result<(), Gone> {
+    if !server.origin.is_restorable() || server.lasting {
+        server.lasting = true;
+        return Ok(());
+    }
+    let target = server.origin.target(&client.settings, &client.login.settings);
+    // A connection that cannot be reset is closed, which takes nothing from its client.
+    server.lasting = server.insist(&server.reset_query(&target)).await?.error.is_some();
+    server.applied = target;
+    Ok(())
 }
 
 /// After DISCARD ALL, the client and the server's session begin anew. Prepared statements were
@@ -184,7 +209,8 @@ async fn reset(server: &mut Server) -> Result<(), Gone> {
 fn discarded(client: &mut Client, server: &mut Server) {
     client.settings = Rc::clone(&client.login.settings);
     client.read_settings();
-    (server.applied, server.drawn) = (Rc::default(), Drawn::Nobody);
+    server.after_reset();
+    server.drawn = Drawn::Nobody;
     sequences::moves_on(client);
     client.unpin();
 }
@@ -218,13 +244,21 @@ pub(crate) async fn learn(
     let encoding = client.settings.iter().any(stays).then(|| client.encoding());
     let names: Vec<&[u8]> = changed.names().collect();
     let startup = Rc::clone(&client.login.settings);
-    // A RESET returns to what the client asked for when it connected.
+    // A RESET returns to what the client asked for when it connected. PostgreSQL does that itself for the
+    // parameters of its startup packet.
     let back = changed.names().filter(|name| changed.was_reset(name));
-    let back: Vec<_> = back.filter(|n| *took_effect && startup.get(n).is_some()).collect();
+    let back: Vec<_> =
+        back.filter(|n| *took_effect && client.lacks_login_value(server, n)).collect();
+    // Code may have reset these. They stay out of the startup packet, so PostgreSQL then shows no value.
+    let suspected = changed.names().filter(|it| *it != TOKEN && changed.is_only_suspected(it));
+    let mut emptied: Vec<_> = suspected.filter(|it| client.lacks_login_value(server, it)).collect();
+    emptied.retain(|name| !is_blank(client, name));
     let mut made_again = Vec::new();
     for some in names.chunks(limits::SETTINGS_MAX) {
         let answer = ask(server, some, &back).await?;
-        let learnt = some.iter().enumerate().map(|(i, name)| (*name, answer.column(0, i)));
+        let origin = Rc::clone(&server.origin.startup);
+        let value = |i: usize, name: &[u8]| answer.column(0, i).or_else(|| origin.get(name));
+        let learnt = some.iter().enumerate().map(|(i, name)| (*name, value(i, name)));
         let made = answer.column(0, some.len()).unwrap_or_default();
         made_again.extend(made.split(|b| *b == b',').map(<[u8]>::to_vec));
         let learnt = fitting(client, server, learnt);
@@ -244,8 +278,8 @@ pub(crate) async fn learn(
         // was not made again.
         let is_made_again = |name: &[u8]| {
             let value = server.applied.get(name);
-            let is_default =
-                matches!(value, None | Some(b"" | b"none")) || value == begun.set.get(name);
+            let is_default = matches!(value, None | Some(b"" | b"none"))
+                || [&begun.set, &server.origin.startup].iter().any(|it| value == it.get(name));
             made_again.iter().any(|made| match made.strip_prefix(b"?") {
                 Some(hidden) => {
                     hidden == name && (!is_default || changed.was_set_since_reset(name))
@@ -261,6 +295,12 @@ pub(crate) async fn learn(
             client.end.out.extend(told);
         }
     }
+    emptied.retain(|name| is_blank(client, name));
+    if !emptied.is_empty() {
+        client.settings = client.settings.with(emptied.iter().map(|it| (*it, startup.get(it))));
+        let told = reset_parameters(client, server, &emptied);
+        client.end.out.extend(told);
+    }
     if encoding.is_some_and(|before| before != client.encoding()) {
         // The other settings are known in the old encoding.
         client.pin(Pin::Setting);
@@ -274,7 +314,11 @@ pub(crate) async fn learn(
     Ok(())
 }
 
-/// The ParameterStatus messages for login settings that a block has reset. Until now the client has
+fn is_blank(client: &Client, name: &[u8]) -> bool {
+    client.settings.get(name).is_none_or(<[u8]>::is_empty)
+}
+
+/// The ParameterStatus messages for login settings that a block or code has reset. Until now the client has
 /// got the server's values reported.
 fn reset_parameters(client: &Client, server: &Server, back: &[&[u8]]) -> Vec<u8> {
     let greeted = &client.login.greeting;

@@ -39,6 +39,7 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client) -> End {
         if client.handle.killed.get() || planned_work::must_leave(worker, client) {
             return End::Error(Box::new(last_word(worker, &client.handle)));
         }
+        client.handle.cancelled.set(false);
         let is_known = client.account.catalog.get().is_known;
         if !is_known && Box::pin(catalog_changes::await_first(worker, client, &group)).await {
             continue;
@@ -112,6 +113,7 @@ async fn transaction(
         count(&client.account.counters.repeated);
     };
     client.routing.repeats_read = false;
+    client.routing.needs_new = false;
     client.routing.lost_server = None;
     if asks {
         // Back to what the settings ask for, which the transaction may have changed.

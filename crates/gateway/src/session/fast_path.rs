@@ -20,7 +20,7 @@ use crate::client::{Client, LocalBlock, planned_work, transaction_times};
 use crate::limits;
 use crate::metrics::counters::add;
 use crate::net::buffered_socket::{Scratch, consume};
-use crate::pool::server::{Part, Server};
+use crate::pool::server::{Part, Server, Unnamed};
 use crate::protocol::exchange::whole;
 use crate::protocol::group::{Effect, Group, Messages, Only};
 use crate::protocol::prepared_statements::Statement;
@@ -107,7 +107,9 @@ pub(crate) async fn serve(worker: &Rc<Worker>, client: &mut Client, group: &Grou
 enum Asks {
     /// A simple query.
     Query,
-    /// A prepared statement, run with messages of the extended protocol.
+    /// An unnamed statement, which the server parses as the client has sent it.
+    Unnamed(Rc<Statement>),
+    /// A statement that the server has kept under its shared name.
     Prepared(Rc<Statement>),
 }
 
@@ -131,16 +133,23 @@ impl Asks {
             return is_plain_read(script).then_some(Self::Query);
         }
         let statement = client.input.peeked.statement.take()?;
-        let shared = client.account.spec().reuse_unnamed
-            && statement.parse_len() <= limits::SHARED_MAX
-            && !statement.noisy.get();
-        (is_plain_read(&statement.script) && shared).then_some(Self::Prepared(statement))
+        if !is_plain_read(&statement.script) {
+            return None;
+        }
+        let has_parse = client.end.stash.starts_with(b"P");
+        if has_parse && !client.account.spec().reuse_unnamed {
+            return is_unnamed_run(&client.end.stash).then_some(Self::Unnamed(statement));
+        }
+        let is_shared = statement.parse_len() <= limits::SHARED_MAX && !statement.noisy.get();
+        is_shared.then_some(Self::Prepared(statement))
     }
 
     fn reach(&self, client: &Client) -> Reach {
         let stash = &client.end.stash;
         let (script, sql, types) = match (self, &client.input.peeked.query) {
-            (Self::Prepared(it), _) => (&it.script, &it.text[..], &it.types[..]),
+            (Self::Unnamed(it) | Self::Prepared(it), _) => {
+                (&it.script, &it.text[..], &it.types[..])
+            }
             (Self::Query, Some((len, script))) => (script, &stash[HEADER..][..*len], &b""[..]),
             (Self::Query, None) => return NEEDS_RECORD,
         };
@@ -154,7 +163,7 @@ impl Asks {
             && !server.forced
             && !unlogged_tables::is_new_writer(client, server)
             && match self {
-                Self::Query => true,
+                Self::Query | Self::Unnamed(_) => true,
                 Self::Prepared(statement) => {
                     !server.has_unnamed(statement) && server.prepared.is_there(statement)
                 }
@@ -212,7 +221,7 @@ async fn ask(
     if !passed_on {
         let mut ahead = BytesMut::new();
         match &asks {
-            Asks::Query => ahead.put_slice(&client.end.stash),
+            Asks::Query | Asks::Unnamed(_) => ahead.put_slice(&client.end.stash),
             Asks::Prepared(statement) => {
                 compose(&client.end.stash, &statement.name, |_| true, &mut ahead);
             }
@@ -229,6 +238,11 @@ async fn ask(
         Asks::Query => {
             client.statements.remove_unnamed();
             server.unnamed = None;
+        }
+        Asks::Unnamed(statement) => {
+            statement.outdate_plans();
+            client.statements.insert_unnamed(&statement);
+            server.unnamed = Some(Unnamed::Known(statement));
         }
         Asks::Prepared(statement) if parsed => {
             client.statements.insert_unnamed(&statement);
@@ -335,6 +349,24 @@ fn pass_on(
     let sent = client.end.send(cx, &room);
     worker.keep_spare(room);
     sent
+}
+
+/// Whether a group only parses the unnamed statement, binds it and runs it.
+fn is_unnamed_run(mut group: &[u8]) -> bool {
+    let mut take = |tag: u8, beginning: &[u8]| {
+        let Some(header) = group.first_chunk::<HEADER>().filter(|header| header[0] == tag) else {
+            return false;
+        };
+        let split = body_len(header).ok().and_then(|len| group[HEADER..].split_at_checked(len));
+        let Some((_, behind)) = split.filter(|(body, _)| body.starts_with(beginning)) else {
+            return false;
+        };
+        group = behind;
+        true
+    };
+    let is_bound = take(b'P', b"\0") && take(b'B', b"\0\0");
+    take(b'D', b"P");
+    is_bound && take(b'E', b"\0") && take(b'S', b"")
 }
 
 /// Rewrites the group into the messages that a relay would send for the server's statement `name`.

@@ -1,5 +1,7 @@
 //! Asks a server for the kinds of session state that a transaction may have left.
 
+mod quick;
+
 use bytes::{BufMut, BytesMut};
 
 use crate::catalog::Reach;
@@ -7,16 +9,19 @@ use crate::client::Client;
 use crate::limits;
 use crate::pool::server::{Answer, Gone, Server};
 use crate::protocol::commit_floor;
-use crate::protocol::settings::put_literal;
-use crate::transaction::{Cleanup, Pin, Unlisted};
+use crate::protocol::settings::{MADE_IN_SESSION, put_literal};
+use crate::session::cleanup;
+use crate::transaction::{Cleanup, Pin, Residue, SettingsToRead, Unlisted};
+use crate::worker::thread::Worker;
 
-/// The columns of the query, each with the state for which it is needed. They run under the client's
+/// The first columns of the query, each with the state for which it is needed. They run under the client's
 /// `search_path`, where anybody may have made operators, so they name PostgreSQL's own. They avoid
 /// views, which operators often revoke.
-const COLUMNS: [(Reach, &str); 6] = [
+const COLUMNS: [(Reach, &str); 5] = [
     (
         Reach::TEMP,
-        "EXISTS (SELECT FROM pg_catalog.pg_depend \
+        "pg_catalog.pg_my_temp_schema() OPERATOR(pg_catalog.<>) 0 \
+         AND EXISTS (SELECT FROM pg_catalog.pg_depend \
          WHERE refclassid OPERATOR(pg_catalog.=) 'pg_catalog.pg_namespace'::pg_catalog.regclass \
          AND refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema())",
     ),
@@ -26,20 +31,110 @@ const COLUMNS: [(Reach, &str); 6] = [
          AND pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid())",
     ),
     (Reach::HANDLE, "EXISTS (SELECT FROM pg_catalog.pg_listening_channels())"),
-    (Reach::HANDLE, "EXISTS (SELECT FROM pg_catalog.pg_cursor())"),
+    // The portal of this very query is listed, too.
+    (Reach::HANDLE, "EXISTS (SELECT FROM pg_catalog.pg_cursor() WHERE is_holdable)"),
     (Reach::HANDLE, "EXISTS (SELECT FROM pg_catalog.pg_prepared_statement() WHERE from_sql)"),
-    // PostgreSQL lists the modes of a transaction among the session's settings.
-    (
-        Reach::SETTING,
-        "(SELECT pg_catalog.string_agg(pg_catalog.lower(name), ',') FROM pg_catalog.pg_show_all_settings() \
-         WHERE source OPERATOR(pg_catalog.=) 'session' AND name OPERATOR(pg_catalog.<>) ALL \
-         ('{transaction_isolation,transaction_read_only,transaction_deferrable}'::pg_catalog.text[]))",
-    ),
 ];
+
+/// The pin for each of these columns.
+const PINS: [Pin; 5] = [Pin::Temporary, Pin::Advisory, Pin::Listen, Pin::Cursor, Pin::Prepared];
+
+/// The next two columns: the session's user, and whether no `SET ROLE` explains its current one, as after
+/// `set_user`.
+const USERS: &str = "session_user, current_user OPERATOR(pg_catalog.<>) ALL (ARRAY[session_user, \
+    pg_catalog.current_setting('role')::pg_catalog.name])";
+
+/// The number of all those columns.
+const COMMON: usize = PINS.len() + 2;
+
+/// Whether code is known to change settings, so that it is not worth asking for their digest first.
+pub(super) fn lists_settings(cleanup: &Cleanup) -> bool {
+    cleanup.reach.contains(Reach::SETTING) && !cleanup.reach.contains(Reach::ANY_STATEMENT)
+}
 
 /// Looks for state that code may have left; if there is any, the client is pinned. Settings that
 /// the code names follow the client.
-pub(super) async fn look(
+pub(super) async fn run(
+    worker: &Worker,
+    client: &mut Client,
+    server: &mut Server,
+    cleanup: &Cleanup,
+    before: Option<Pin>,
+) -> Result<(), Gone> {
+    let found = match lists_settings(cleanup) {
+        true => None,
+        false => quick::ask(client, server, cleanup).await?,
+    };
+    // `DEALLOCATE ALL` would have taken the gateway's own query along.
+    let has_survived = found.as_ref().is_some_and(|found| found.was_prepared);
+    let is_guess = cleanup.reach.contains(Reach::ANY_STATEMENT) && has_survived;
+    if cleanup.residue != Residue::None || cleanup.reach.contains(Reach::HANDLE) && !is_guess {
+        server.prepared.doubt_all();
+        server.asks_xid = false;
+    }
+    if let Some(found) = found.as_ref().filter(|found| found.is_complete(client, server)) {
+        pin(client, server, &found.answer, cleanup, before);
+        return Ok(());
+    }
+    if cleanup.inspects.contains(Reach::SETTING) && !lists_settings(cleanup) {
+        let mut known = SettingsToRead::default();
+        cleanup::all_settings(client, server, &mut known.changed);
+        if !known.changed.is_empty() {
+            cleanup::learn(worker, client, server, &known).await?;
+        }
+    }
+    list(client, server, cleanup, before).await?;
+    if let Some(found) = found {
+        found.remember(client, server);
+    }
+    Ok(())
+}
+
+/// The beginning of a query, with the [`COMMON`] columns.
+fn select(kinds: Reach) -> BytesMut {
+    let columns = COLUMNS.map(|(state, sql)| if kinds.contains(state) { sql } else { "NULL" });
+    BytesMut::from(format!("SELECT {},{USERS}", columns.join(",")).as_bytes())
+}
+
+/// Pins the client for what those columns show.
+fn pin(
+    client: &Client,
+    server: &mut Server,
+    answer: &Answer,
+    cleanup: &Cleanup,
+    before: Option<Pin>,
+) {
+    if cleanup.unpins {
+        let has_unlisted = client.handle.unlisted.get() != Unlisted::Nothing;
+        client.handle.pin.set(has_unlisted.then_some(Pin::Setting));
+        client.handle.listed.set(if has_unlisted { Reach::LISTED } else { Reach::empty() });
+    }
+    let may_lead = match answer.column(0, 0) == Some(b"t") {
+        true => before != Some(Pin::Temporary),
+        // There may have been a temporary table if the client was pinned: only the first reason is
+        // kept, except that a temporary table replaces the pool's mode.
+        false => before.is_some_and(|pin| pin != Pin::Session),
+    };
+    if may_lead && cleanup.inspects.contains(Reach::TEMP) {
+        // Names may now mean temporary tables, or permanent ones again.
+        server.prepared.doubt_all();
+    }
+    for (column, pin) in PINS.into_iter().enumerate() {
+        if answer.column(0, column) == Some(b"t") {
+            client.pin(pin);
+        }
+    }
+    if answer.column(0, PINS.len()) != Some(client.account.user.as_bytes()) {
+        client.pin(Pin::Setting);
+    }
+    if answer.column(0, PINS.len() + 1) == Some(b"t") {
+        server.lasting = true;
+        client.pin(Pin::Lasting);
+    }
+}
+
+/// The inspection that also lists the session's settings, if the clean-up asks for them.
+async fn list(
     client: &mut Client,
     server: &mut Server,
     cleanup: &Cleanup,
@@ -50,11 +145,14 @@ pub(super) async fn look(
         names.insert(b"role"[..].into());
         names.extend(client.account.catalog.get().settings.iter().cloned());
     }
-    let columns =
-        COLUMNS.map(|(state, sql)| if cleanup.inspects.contains(state) { sql } else { "NULL" });
-    let mut sql = BytesMut::from(&b"SELECT "[..]);
-    sql.put_slice(columns.join(",").as_bytes());
-    sql.put_slice(b",pg_catalog.current_setting('synchronous_commit'),session_user");
+    let mut sql = select(cleanup.inspects);
+    let made = match cleanup.inspects.contains(Reach::SETTING) {
+        true => {
+            format!("(SELECT pg_catalog.string_agg(pg_catalog.lower(name), ',') {MADE_IN_SESSION})")
+        }
+        false => "NULL".to_owned(),
+    };
+    sql.put_slice(format!(",{made},pg_catalog.current_setting('synchronous_commit')").as_bytes());
     for name in &names {
         // All others are in the list of the session's settings.
         sql.put_slice(
@@ -76,41 +174,21 @@ pub(super) async fn look(
     if answer.error.is_some() {
         return unlisted(client, server, &answer);
     }
-    if cleanup.unpins {
-        let has_unlisted = client.handle.unlisted.get() != Unlisted::Nothing;
-        client.handle.pin.set(has_unlisted.then_some(Pin::Setting));
-    }
-    let pins = [Pin::Temporary, Pin::Advisory, Pin::Listen, Pin::Cursor, Pin::Prepared];
-    let may_lead = match answer.column(0, 0) == Some(b"t") {
-        true => before != Some(Pin::Temporary),
-        // There may have been a temporary table if the client was pinned: only the first reason is
-        // kept, except that a temporary table replaces the pool's mode.
-        false => before.is_some_and(|pin| pin != Pin::Session),
-    };
-    if may_lead && cleanup.inspects.contains(Reach::TEMP) {
-        // Names may now mean temporary tables, or permanent ones again.
-        server.prepared.doubt_all();
-    }
-    for (column, pin) in pins.into_iter().enumerate() {
-        if answer.column(0, column) == Some(b"t") {
-            client.pin(pin);
-        }
-    }
-    let made = answer.column(0, pins.len()).unwrap_or_default();
+    pin(client, server, &answer, cleanup, before);
+    let made = answer.column(0, COMMON).unwrap_or_default();
     if made.split(|b| *b == b',').any(|name| name == commit_floor::NAME) {
-        let value = answer.column(0, pins.len() + 1);
+        let value = answer.column(0, COMMON + 1);
         server.applied = server.applied.with([(commit_floor::NAME, value)]);
         client.settings = client.settings.with([(commit_floor::NAME, value)]);
     }
     let known = |name: &[u8]| server.applied.get(name).is_some();
-    let is_other = answer.column(0, pins.len() + 2) != Some(client.account.user.as_bytes());
-    if is_other || made.split(|b| *b == b',').any(|name| !name.is_empty() && !known(name)) {
+    if made.split(|b| *b == b',').any(|name| !name.is_empty() && !known(name)) {
         client.pin(Pin::Setting);
     }
     // Known settings were read before. PostgreSQL shows a setting as empty if it ended with its
     // transaction.
     let values =
-        names.iter().enumerate().map(|(i, name)| (&name[..], answer.column(0, pins.len() + 3 + i)));
+        names.iter().enumerate().map(|(i, name)| (&name[..], answer.column(0, COMMON + 2 + i)));
     let begun = &client.account.spec().set;
     let is_made = |(name, value): &(&[u8], Option<&[u8]>)| {
         let is_default = match begun.get(name) {

@@ -69,7 +69,7 @@ pub(super) async fn decide<'a>(relay: &mut Relay<'_>, group: &Group, event: &'a 
         });
         return Next::After(After::Again);
     }
-    // The client's cancel request may have been lost with the server.
+    // The gateway's own cancel request may have been lost with the server.
     let control = &relay.server.control;
     let may_repeat = may_repeat && control.cancels.get() == 0 && !control.cancel_lost.get();
     if let Some(known) = relay.lost_write(group) {

@@ -19,6 +19,7 @@ use crate::failover::closing;
 use crate::failover::no_server::{fail_block, turn_away};
 use crate::limits;
 use crate::metrics::route::{Because, Route};
+use crate::pool::demand::Fit;
 use crate::protocol::group::Group;
 use crate::session::attempt::{link, linked, protocol, unlink};
 use crate::session::checkout::{Unset, settings};
@@ -130,7 +131,7 @@ async fn in_failed_block(
 ) -> Result<(), End> {
     let begin: &[u8] = if let Lost::Failed { begin } = &lost { begin } else { b"BEGIN" };
     let doomed = async {
-        let mut server = writer(worker, &client.account, &client.settings).await?;
+        let mut server = writer(worker, &client.account, &client.demand_of(Fit::Equal)).await?;
         let failed = async {
             settings(client, &mut server).await?;
             server.ask(begin).await?;
@@ -138,7 +139,7 @@ async fn in_failed_block(
         };
         match failed.await {
             Ok(_) => Ok(server),
-            Err(unset) => Err(Box::new(Unset::report(unset, client))),
+            Err(unset) => Err(Box::new(unset.report())),
         }
     };
     match doomed.await {

@@ -7,6 +7,7 @@ pub(crate) mod checkout;
 pub(crate) mod cleanup;
 pub(crate) mod client_loop;
 pub(crate) mod deferred_block;
+pub(crate) mod direct;
 pub(crate) mod fast_path;
 mod inspection;
 mod interrupted;

@@ -17,7 +17,7 @@ use crate::relay::to_server::Needs;
 use crate::routing::{monotonic_reads, read_only};
 use crate::session::abandoned::put_back;
 use crate::session::attempt::{CUT, link, linked, unlink};
-use crate::session::checkout::{Unset, settings};
+use crate::session::checkout::{Unset, cancelled, settings};
 use crate::session::cleanup;
 use crate::transaction::{Pin, Recording, SettingsToRead, TransactionState};
 use crate::worker::thread::Worker;
@@ -108,12 +108,14 @@ async fn reopen_on_writer(
             Ok(None)
         };
         match begun.await {
+            Ok(None) if client.handle.cancelled.get() => return Err(Box::new(cancelled())),
             Ok(None) => return Ok(server),
             Ok(Some(why)) => return Err(Box::new(server_lost::undone(&why))),
             // A connection that died while it was idle. There are only as many as the pool had.
             Err(Unset::Gone(_)) if server.pooled => {}
             Err(Unset::Gone(_)) if tries < limits::RETRIES_MAX => tries += 1,
-            Err(unset) => return Err(Box::new(Unset::report(unset, client))),
+            Err(Unset::Wrong(_)) if server.pooled => client.routing.needs_new = true,
+            Err(unset) => return Err(Box::new(unset.report())),
         }
     }
 }
@@ -129,7 +131,7 @@ async fn roll_back(
 ) -> Result<Option<Vec<Box<[u8]>>>, Gone> {
     let account = Rc::clone(&client.account);
     // A view may have called code that left state in the session.
-    let looks = block.has_residue();
+    let looks = block.may_leave_state();
     let ended = async {
         let again = match block.recording().clone() {
             Recording::Statements { .. } if block.progress().has_failed() => None,

@@ -56,6 +56,8 @@ pub(super) struct Effects {
     pub(super) residue: Residue,
     pub(super) reach: Reach,
     pub(super) defines: bool,
+    /// See [`super::trust`].
+    pub(super) is_untrusted: bool,
     pub(super) discard: Discard,
     /// A setting or a new object may give the same text another meaning than for other clients.
     pub(super) changes_texts: bool,

@@ -24,6 +24,7 @@ mod settings;
 pub(crate) mod statements;
 #[cfg(test)]
 mod tests;
+mod trust;
 
 use std::collections::BTreeSet;
 
@@ -110,6 +111,8 @@ pub(crate) struct Outcome {
     pub(crate) keeps_sight: bool,
     /// Set if the client is pinned: its state that the server cannot list.
     pub(crate) pinned: Option<Unlisted>,
+    /// The kinds of state that it may be pinned for.
+    pub(crate) listed: Reach,
 }
 
 /// The work between a transaction and the next use of its connection.
@@ -125,6 +128,9 @@ pub(crate) struct Cleanup {
     pub(crate) deallocates: bool,
     /// Ask the server for these kinds of state.
     pub(crate) inspects: Reach,
+    /// Code may have made settings that no inspection finds. Reset the session before another client
+    /// gets it.
+    pub(crate) resets: bool,
     pub(crate) reach: Reach,
     pub(crate) residue: Residue,
     pub(crate) settings: SettingsToRead,
@@ -161,6 +167,7 @@ impl TransactionState {
         state.effects.settings = self.effects.settings.clone();
         state.effects.changes_texts = self.effects.changes_texts;
         state.effects.reach = self.effects.reach;
+        state.effects.is_untrusted = self.effects.is_untrusted;
         state
     }
 
@@ -210,6 +217,11 @@ impl TransactionState {
                 self.data.may_write_at_end = true;
             }
         }
+        // `SELECT INTO` is the only plain statement that the analysis is not trusted for.
+        if !is_plain || !script.returns_rows && !statements::is_dml(script.first) {
+            self.effects.is_untrusted =
+                self.effects.is_untrusted || trust::is_untrusted((script, sql), context);
+        }
         if is_plain {
             return Vec::new();
         }
@@ -233,14 +245,17 @@ impl TransactionState {
     pub(crate) fn at_end(&self, outcome: Outcome) -> Cleanup {
         let (data, effects) = (self.data, &self.effects);
         let is_discarded = effects.discard == Discard::Executed;
-        let may_leave_state = self.has_residue();
         let unpins = !is_discarded
             && match outcome.pinned {
                 // Code that may leave state may also remove it.
-                Some(Unlisted::Nothing) => effects.may_unpin || may_leave_state,
+                Some(Unlisted::Nothing) => effects.may_unpin || self.has_residue(),
                 Some(Unlisted::Settings) => self.has_reset_settings(),
                 Some(Unlisted::Anything) | None => false,
             };
+        let is_unknown = self.has_unknown_code() || effects.is_untrusted;
+        let mut inspects = if is_unknown { Reach::LISTED } else { effects.reach & Reach::LISTED };
+        let of_pin = if unpins { outcome.listed } else { Reach::empty() };
+        inspects |= of_pin;
         let wrote_here = data.may_write && !outcome.on_replica;
         Cleanup {
             notes_position: !data.is_none
@@ -248,10 +263,10 @@ impl TransactionState {
             is_discarded,
             unpins,
             deallocates: effects.prepared_on_replica,
-            inspects: match unpins || self.has_unknown_code() {
-                true => Reach::LISTED,
-                false => effects.reach & Reach::LISTED,
-            },
+            inspects,
+            resets: is_unknown
+                || of_pin.contains(Reach::SETTING)
+                || effects.reach.intersects(Reach::ANY_STATEMENT | Reach::HIDDEN_SETTING),
             reach: effects.reach,
             residue: effects.residue,
             settings: self.settings_to_read(),
@@ -429,6 +444,11 @@ impl TransactionState {
     /// Whether code may have left state that no statement shows.
     pub(crate) fn has_residue(&self) -> bool {
         self.has_unknown_code() || self.effects.reach.intersects(Reach::STATE)
+    }
+
+    /// Whether the session must be inspected, also if no code is known to leave anything.
+    pub(crate) fn may_leave_state(&self) -> bool {
+        self.has_residue() || self.effects.is_untrusted
     }
 
     /// Whether not even the kind of that state is known.

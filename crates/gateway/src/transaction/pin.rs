@@ -1,5 +1,7 @@
 //! Session state that ties a client to one server connection.
 
+use crate::catalog::Reach;
+
 /// Why a client keeps its server connection between transactions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Pin {
@@ -26,6 +28,8 @@ pub(crate) enum Pin {
     Long,
     /// The connection is for replication.
     Replication,
+    /// The client has a direct connection.
+    Direct,
 }
 
 /// Session state whose end the gateway cannot see.
@@ -46,12 +50,22 @@ impl Pin {
         match self {
             Temporary | Advisory | Listen | Cursor | Prepared | Long => Unlisted::Nothing,
             Pin::Setting | Pin::Code => Unlisted::Settings,
-            Pin::Session | Pin::Lasting | Pin::Replication => Unlisted::Anything,
+            Pin::Session | Pin::Lasting | Pin::Replication | Pin::Direct => Unlisted::Anything,
+        }
+    }
+
+    /// The kinds of state to look for before such a pin ends. Temporary tables, cursors and prepared
+    /// statements have code that no catalog shows, and that may have left any state.
+    pub(crate) fn listed(self) -> Reach {
+        match self {
+            Pin::Advisory => Reach::ADVISORY,
+            Pin::Listen => Reach::HANDLE,
+            _ => Reach::LISTED,
         }
     }
 
     /// For counters.
-    pub(crate) const ALL: [Pin; 11] = [
+    pub(crate) const ALL: [Pin; 12] = [
         Pin::Session,
         Pin::Temporary,
         Pin::Advisory,
@@ -63,6 +77,7 @@ impl Pin {
         Pin::Code,
         Pin::Long,
         Pin::Replication,
+        Pin::Direct,
     ];
 
     /// The metrics label.
@@ -79,6 +94,7 @@ impl Pin {
             Pin::Code => "code",
             Pin::Long => "long_statement",
             Pin::Replication => "replication",
+            Pin::Direct => "direct",
         }
     }
 
@@ -99,6 +115,7 @@ impl Pin {
             Pin::Code => "the session ran code that may have left session state",
             Pin::Long => "the session prepared a very long statement",
             Pin::Replication => "the client uses a replication connection",
+            Pin::Direct => "the client has a direct connection",
         }
     }
 }

@@ -39,9 +39,11 @@ pub(crate) struct ChangedSettings {
     reset_all: bool,
 }
 
-/// How a setting was changed. Both are false after a change by other means than `SET` or `RESET`.
+/// How a setting was changed. The last two are false after a change by other means than `SET` or `RESET`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Change {
+    /// One of the client's statements has named it.
+    is_named: bool,
     reset: bool,
     set_since_reset: bool,
 }
@@ -70,6 +72,11 @@ impl ChangedSettings {
 
     pub(crate) fn was_set_since_reset(&self, name: &[u8]) -> bool {
         self.named.get(name).is_some_and(|change| change.set_since_reset)
+    }
+
+    /// Whether only code may have changed it.
+    pub(crate) fn is_only_suspected(&self, name: &[u8]) -> bool {
+        self.named.get(name).is_some_and(|change| !change.is_named && !change.reset)
     }
 
     /// Adds a setting that `RESET ALL` or unknown code may have changed.
@@ -152,7 +159,7 @@ impl ChangedSettings {
         });
         self.add(name, to);
         if let Some(change) = self.named.get_mut(name) {
-            *change = Change { reset, set_since_reset: !reset };
+            *change = Change { is_named: true, reset, set_since_reset: !reset };
         }
     }
 
@@ -165,7 +172,7 @@ impl ChangedSettings {
             // PostgreSQL resets the role with it.
             self.named.entry(b"role"[..].into()).or_default();
         }
-        self.named.entry(name.into()).or_default();
+        self.named.entry(name.into()).or_default().is_named = true;
     }
 }
 

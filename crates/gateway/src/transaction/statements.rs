@@ -22,6 +22,10 @@ pub(crate) fn is_plain(script: &Script) -> bool {
         && !(script.configures || script.ends || script.begins)
 }
 
+pub(crate) fn is_dml(verb: Verb) -> bool {
+    matches!(verb, Verb::Insert | Verb::Update | Verb::Delete | Verb::Merge)
+}
+
 /// Whether a text only begins or ends a transaction.
 pub(super) fn is_control(script: &Script) -> bool {
     use Verb::{Begin, Commit, PrepareTransaction, Rollback};

@@ -33,7 +33,8 @@ fn run(steps: &str, on_replica: bool) -> (TransactionState, Vec<Request>) {
 /// The pins and the clean-up, for a client that was pinned before.
 fn consequences(steps: &str, on_replica: bool) -> String {
     let (state, requests) = run(steps, on_replica);
-    let outcome = Outcome { on_replica, pinned: Some(Unlisted::Nothing), ..Outcome::default() };
+    let pinned = Some(Unlisted::Nothing);
+    let outcome = Outcome { on_replica, pinned, listed: Reach::LISTED, ..Outcome::default() };
     let cleanup = state.at_end(outcome);
     let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
     let pins = requests.iter().filter_map(|request| match request {
@@ -210,4 +211,25 @@ fn the_id_is_queried_after_a_write_and_before_each_commit() {
 
     let (locked, _) = run("BEGIN | LOCK TABLE t", WRITER);
     assert!(!locked.needs_id_now(), "SET TRANSACTION may still follow, but not after a query");
+}
+
+#[test]
+fn the_analysis_is_trusted_only_for_plain_queries_and_dml() {
+    for (sql, is_trusted) in [
+        ("SELECT 1", true),
+        ("WITH a AS (SELECT 1) INSERT INTO t TABLE a", true),
+        ("BEGIN; UPDATE t SET a = 'into'; COMMIT", true),
+        ("SET work_mem = 1; SHOW work_mem; LOCK t", true),
+        ("SELECT 1 AS a INTO t", false),
+        ("WITH a AS (SELECT random()) SELECT * INTO t FROM a", false),
+        ("TRUNCATE t CASCADE", false),
+        ("SELECT 1; REINDEX TABLE t", false),
+        ("COPY t FROM STDIN", false),
+        ("EXPLAIN ANALYZE SELECT 1", false),
+        ("BEGIN | DECLARE c CURSOR FOR SELECT 1 | COMMIT", false),
+    ] {
+        let cleanup = run(sql, WRITER).0.at_end(Outcome::default());
+        assert_eq!(cleanup.resets, !is_trusted, "{sql}");
+        assert_eq!(cleanup.inspects == Reach::LISTED, !is_trusted, "{sql}");
+    }
 }

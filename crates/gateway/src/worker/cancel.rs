@@ -10,7 +10,8 @@ use tokio::time::timeout;
 use crate::limits;
 use crate::nodes::{remote, sessions, stream_header};
 use crate::pool::server::Linked;
-use crate::worker::handle::{Handle, State};
+use crate::transaction::Pin;
+use crate::worker::handle::Handle;
 use crate::worker::shared::Shared;
 use crate::worker::thread::Worker;
 
@@ -35,26 +36,35 @@ pub(crate) async fn request(worker: &Rc<Worker>, shared: &Arc<Shared>, key: Canc
 
 /// Cancels what a client of this thread waits for. False if no client here has the key.
 pub(crate) async fn here(worker: &Rc<Worker>, key: &CancelKey) -> bool {
-    let handle = worker.clients.borrow().get(&(key.pid as u32)).cloned();
-    let Some(handle) = handle else { return false };
-    let right = matches!(key.secret.len(), 4 | 32)
-        && equal_in_constant_time(&handle.secret[..key.secret.len()], &key.secret);
-    if right {
-        client(worker, &handle).await;
-    }
-    right
+    let is_owner = |handle: &&Rc<Handle>| {
+        matches!(key.secret.len(), 4 | 32)
+            && equal_in_constant_time(&handle.secret[..key.secret.len()], &key.secret)
+    };
+    let is_direct = |handle: &&Rc<Handle>| {
+        handle.pin.get() == Some(Pin::Direct)
+            && handle.linked.borrow().as_ref().is_some_and(|linked| linked.key.pid == key.pid)
+    };
+    let owner = {
+        let clients = worker.clients.borrow();
+        match clients.get(&key.pid.cast_unsigned()) {
+            Some(handle) => Some(handle).filter(is_owner).cloned(),
+            None => clients.values().filter(is_direct).find(is_owner).cloned(),
+        }
+    };
+    let Some(owner) = owner else { return false };
+    client(worker, &owner).await;
+    true
 }
 
 /// Cancels what a client waits for. Returns whether the request is surely done.
 pub(crate) async fn client(worker: &Rc<Worker>, handle: &Handle) -> bool {
+    // The server may be lost before it acts, and the request must not begin again then.
+    handle.cancelled.set(true);
     let linked = handle.linked.borrow().clone();
     match linked {
         Some(linked) if !linked.control.asks.get() => return sent(worker, &linked).await,
-        None if handle.state.get() == State::Waiting => {
-            handle.cancelled.set(true);
-            handle.task_waker.ring();
-        }
-        Some(_) | None => {}
+        None => handle.task_waker.ring(),
+        Some(_) => {}
     }
     true
 }

@@ -98,8 +98,8 @@ pub(crate) fn refresh(worker: &Rc<Worker>) {
         account.catalog.update();
         let is_old =
             || account.catalog.shared.state().last().is_some_and(|it| it.at.elapsed() > age_max);
-        account.pools().iter().any(|pool| pool.counts().1 > 0)
-            && (!has(worker, account, position) || is_old())
+        let open: usize = account.pools().iter().map(|pool| pool.counts().1).sum();
+        open > account.direct_connections.get() && (!has(worker, account, position) || is_old())
     };
     let begun = accounts.iter().filter(is_due).filter(|account| begin(worker, account));
     begun.take(limits::CATALOG_REFRESHES_MAX).for_each(drop);

@@ -9,9 +9,9 @@ use tokio::sync::Semaphore;
 use crate::limits;
 use crate::pool::account::Account;
 use crate::pool::connections::Pool;
+use crate::pool::demand::Demand;
 use crate::pool::eviction::Limit;
 use crate::pool::server::{Gone, Part, Server};
-use crate::protocol::settings::Settings;
 use crate::worker::setup::{Purpose, Setup};
 use crate::worker::thread::Worker;
 use crate::world::View;
@@ -82,7 +82,8 @@ fn fill_pool(worker: &Rc<Worker>, account: &Rc<Account>, at: (NodeId, bool), par
             && !account.stopped.get()
             && let Some(place) = pool.spare_place(part, account.spec().min_idle)
         {
-            match open(&worker, &account, at, part, Purpose::Pool).await {
+            let demand = Demand::spare(account.last_startup.borrow().clone());
+            match open_with(&worker, &account, at, part, Purpose::Pool, &demand).await {
                 Ok(mut server) => {
                     place.fill(&mut server);
                     account.put(server);
@@ -93,6 +94,7 @@ fn fill_pool(worker: &Rc<Worker>, account: &Rc<Account>, at: (NodeId, bool), par
                     if let Some(limit) = Limit::reached(&gone, &account) {
                         back_off(&worker, &pool, &limit);
                     } else if !gone.passes() {
+                        account.last_startup.take();
                         pool.fill_from.set(worker.now() + limits::FILL_AGAIN_MS);
                     }
                     break;
@@ -111,19 +113,20 @@ pub(crate) async fn open(
     part: Part,
     purpose: Purpose,
 ) -> Result<Box<Server>, Gone> {
-    open_with(worker, account, at, part, purpose, &Rc::default()).await
+    open_with(worker, account, at, part, purpose, &Demand::default()).await
 }
 
-/// The same for a client with these settings. The connection gets them if that saves a round trip.
+/// The same with a client's startup parameters. The connection gets its other settings, too, if that
+/// saves a round trip.
 pub(crate) async fn open_with(
     worker: &Rc<Worker>,
     account: &Rc<Account>,
     (node, here): (NodeId, bool),
     part: Part,
     purpose: Purpose,
-    settings: &Rc<Settings>,
+    demand: &Demand,
 ) -> Result<Box<Server>, Gone> {
-    let opening = Box::pin(Setup { worker, account, node, here, part, settings, purpose }.run());
+    let opening = Box::pin(Setup { worker, account, node, here, part, demand, purpose }.run());
     tokio::select! {
         biased;
         opened = opening => opened,

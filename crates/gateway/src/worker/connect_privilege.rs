@@ -13,6 +13,7 @@ use crate::error::fatal;
 use crate::limits;
 use crate::pool::account::Account;
 use crate::pool::connections::Pool;
+use crate::pool::demand::{Demand, Fit};
 use crate::pool::server::Answer;
 use crate::protocol::settings::Settings;
 use crate::worker::server_connection;
@@ -61,15 +62,20 @@ pub(crate) fn prepare(worker: &Rc<Worker>, database: &str, user: &str) {
     let is_idle = |pool: &Rc<Pool>| pool.node == writer.node && pool.idle_since().is_some();
     match worker.known_account(database, user) {
         Some(account) if !account.stopped.get() && account.pools().iter().any(is_idle) => {
-            refresh(worker, &account, limits::ROLE_AGE_MS);
+            refresh(worker, &account, limits::ROLE_AGE_MS, None);
         }
         _ => worker.spares.prepare(&worker.world, writer.node, 1),
     }
 }
 
-/// Checks whether a client may log in, as PostgreSQL checks it for new connections.
-pub(crate) async fn look(worker: &Rc<Worker>, account: &Rc<Account>) -> Result<(), Report> {
-    if refresh(worker, account, limits::ROLE_AGE_MS) {
+/// Checks whether a client may log in, as PostgreSQL checks it for new connections. If that takes a new
+/// connection, it gets the client's `startup` parameters, so that the client can use it afterwards.
+pub(crate) async fn look(
+    worker: &Rc<Worker>,
+    account: &Rc<Account>,
+    startup: Option<Rc<Settings>>,
+) -> Result<(), Report> {
+    if refresh(worker, account, limits::ROLE_AGE_MS, startup) {
         // All logins meanwhile wait for the same answer. If all connections are busy, it comes too
         // late for them and counts for later ones.
         let mut answered = std::pin::pin!(account.rights.answered.notified());
@@ -86,7 +92,7 @@ pub(crate) async fn look(worker: &Rc<Worker>, account: &Rc<Account>) -> Result<(
 /// Whether the account's sessions are known to begin with the isolation level `READ COMMITTED`. The
 /// server's own default may change at any time, so this keeps asking while it is needed.
 pub(crate) fn is_read_committed(worker: &Rc<Worker>, account: &Rc<Account>) -> bool {
-    refresh(worker, account, limits::ISOLATION_AGE_MS / 2);
+    refresh(worker, account, limits::ISOLATION_AGE_MS / 2, None);
     account
         .rights
         .read_committed
@@ -96,7 +102,12 @@ pub(crate) fn is_read_committed(worker: &Rc<Worker>, account: &Rc<Account>) -> b
 
 /// Asks the writer in the background, unless it was asked within this time. Returns whether an answer
 /// is to come.
-fn refresh(worker: &Rc<Worker>, account: &Rc<Account>, age_ms: u64) -> bool {
+fn refresh(
+    worker: &Rc<Worker>,
+    account: &Rc<Account>,
+    age_ms: u64,
+    startup: Option<Rc<Settings>>,
+) -> bool {
     let (rights, now) = (&account.rights, worker.now());
     let known = rights.looked.get().is_some_and(|at| now < at + age_ms);
     // During a pause, clients do not wait for this: they get the outcome after it.
@@ -106,7 +117,8 @@ fn refresh(worker: &Rc<Worker>, account: &Rc<Account>, age_ms: u64) -> bool {
     if !rights.asking.replace(true) {
         let (worker, account) = (Rc::clone(worker), Rc::clone(account));
         tokio::task::spawn_local(async move {
-            let answer = ask(&worker, &account).await;
+            let startup = startup.unwrap_or_else(|| account.last_startup.borrow().clone());
+            let answer = ask(&worker, &account, startup).await;
             let rights = &account.rights;
             if let Some(refusal) = answer {
                 *rights.refusal.borrow_mut() = refusal;
@@ -121,15 +133,26 @@ fn refresh(worker: &Rc<Worker>, account: &Rc<Account>, age_ms: u64) -> bool {
 
 /// Asks the writer: the error for logins, or `Some(None)` if clients may log in. `None` when there
 /// was no answer.
-async fn ask(worker: &Rc<Worker>, account: &Rc<Account>) -> Option<Option<Report>> {
+async fn ask(
+    worker: &Rc<Worker>,
+    account: &Rc<Account>,
+    startup: Rc<Settings>,
+) -> Option<Option<Report>> {
     let name = account.user.as_bytes();
     let name = name.get(..limits::NAME_MAX).unwrap_or(name);
-    for again in [true, false] {
-        let mut server = match server_connection::writer(worker, account, &Rc::default()).await {
+    let mut any = Demand { fit: Fit::Any, ..Demand::spare(startup) };
+    let mut is_renewed = false;
+    loop {
+        let mut server = match server_connection::writer(worker, account, &any).await {
             Ok(server) => server,
             // A temporary problem rejects no login; clients that need a connection get it reported.
             Err(report) if report.code.starts_with("53") || report.code.starts_with("57") => {
                 return None;
+            }
+            // One client's parameters must not lock the others out.
+            Err(_) if any.startup.iter().len() > 0 => {
+                any = Demand::default();
+                continue;
             }
             Err(report) => return Some(Some(fatal(*report))),
         };
@@ -140,10 +163,12 @@ async fn ask(worker: &Rc<Worker>, account: &Rc<Account>) -> Option<Option<Report
             account.put(server);
             return None;
         }
-        if again && answer.column(0, 4) != Some(name) {
+        if !is_renewed && answer.column(0, 4) != Some(name) {
+            is_renewed = true;
             account.renew(worker.now());
             continue;
         }
+        let shows_default = server.origin.startup.get(b"default_transaction_isolation").is_none();
         account.put(server);
         let set = answer.column(0, 2)?;
         let before = account.rights.set.replace(Some(set.into()));
@@ -153,12 +178,12 @@ async fn ask(worker: &Rc<Worker>, account: &Rc<Account>) -> Option<Option<Report
         }
         // A connection from before a change still has the former default.
         let is_read_committed = !has_changed && answer.column(0, 5) == Some(b"read committed");
-        account.rights.read_committed.set(is_read_committed.then(|| worker.now()));
+        let is_known = is_read_committed && shows_default;
+        account.rights.read_committed.set(is_known.then(|| worker.now()));
         let set = settings(answer.column(0, 3).unwrap_or_default());
         account.begins_with(set, worker.now());
         return Some(refusal(&answer, &account.database));
     }
-    None
 }
 
 /// From lines of `name=value`.

@@ -13,9 +13,9 @@ use crate::limits;
 use crate::nodes::remote;
 use crate::pool::account::Account;
 use crate::pool::connections::Pool;
+use crate::pool::demand::Demand;
 use crate::pool::eviction::{Eviction, Limit};
 use crate::pool::server::{Gone, Part, Server};
-use crate::protocol::settings::Settings;
 use crate::worker::connect;
 use crate::worker::setup::Purpose;
 use crate::worker::thread::Worker;
@@ -29,10 +29,10 @@ pub(crate) async fn open(
     part: Part,
     purpose: Purpose,
 ) -> Result<Box<Server>, Gone> {
-    open_with(worker, account, pool, here, part, purpose, &Rc::default()).await
+    open_with(worker, account, pool, here, part, purpose, &Demand::default()).await
 }
 
-/// The same for a client with these settings: see [`connect::open_with`].
+/// The same for a client: see [`connect::open_with`].
 pub(crate) async fn open_with(
     worker: &Rc<Worker>,
     account: &Rc<Account>,
@@ -40,12 +40,12 @@ pub(crate) async fn open_with(
     here: bool,
     part: Part,
     purpose: Purpose,
-    settings: &Rc<Settings>,
+    demand: &Demand,
 ) -> Result<Box<Server>, Gone> {
     let at = (pool.node, here);
     let mut tries = 0;
     loop {
-        let gone = match connect::open_with(worker, account, at, part, purpose, settings).await {
+        let gone = match connect::open_with(worker, account, at, part, purpose, demand).await {
             Ok(server) => return Ok(server),
             Err(gone) => gone,
         };

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use crate::catalog::Reach;
 use crate::net::wakeup::TaskWaker;
 use crate::nodes::clients::PasswordId;
 use crate::pool::account::Account;
@@ -36,9 +37,11 @@ pub(crate) struct Handle {
     pub(crate) pin: Cell<Option<Pin>>,
     /// Its session state that the server cannot list.
     pub(crate) unlisted: Cell<Unlisted>,
+    /// The kinds of state that the server must show to be gone before its pin ends.
+    pub(crate) listed: Cell<Reach>,
     /// The server connection in use, for cancel requests.
     pub(crate) linked: RefCell<Option<Rc<Linked>>>,
-    /// Set to end its wait for a server connection.
+    /// The client has cancelled its present request, which must not begin or begin again.
     pub(crate) cancelled: Cell<bool>,
     /// Set to end the session.
     pub(crate) killed: Cell<bool>,

@@ -15,6 +15,7 @@ pub(crate) mod evict;
 pub(crate) mod follower;
 pub(crate) mod former_passwords;
 pub(crate) mod handle;
+mod login_trigger;
 pub(crate) mod pulse;
 pub(crate) mod readings;
 pub(crate) mod replay;

@@ -11,8 +11,8 @@ use crate::limits;
 use crate::metrics::counters::count;
 use crate::pool::account::Account;
 use crate::pool::connections::{Full, Had, Place, Pool};
+use crate::pool::demand::Demand;
 use crate::pool::server::{Gone, Part, Server};
-use crate::protocol::settings::Settings;
 use crate::worker::setup::Purpose;
 use crate::worker::thread::Worker;
 use crate::worker::{cut_off, evict, follower};
@@ -25,24 +25,20 @@ pub(crate) type Acquired = Result<Box<Server>, Box<Report>>;
 pub(crate) async fn writer(
     worker: &Rc<Worker>,
     account: &Rc<Account>,
-    settings: &Rc<Settings>,
+    demand: &Demand,
 ) -> Acquired {
-    wait_for_server(worker, account, settings, false).await
+    wait_for_server(worker, account, demand, false).await
 }
 
 /// A connection to a replica, or else to the writer; waits until there is one.
-pub(crate) async fn any(
-    worker: &Rc<Worker>,
-    account: &Rc<Account>,
-    settings: &Rc<Settings>,
-) -> Acquired {
-    wait_for_server(worker, account, settings, true).await
+pub(crate) async fn any(worker: &Rc<Worker>, account: &Rc<Account>, demand: &Demand) -> Acquired {
+    wait_for_server(worker, account, demand, true).await
 }
 
 async fn wait_for_server(
     worker: &Rc<Worker>,
     account: &Rc<Account>,
-    settings: &Rc<Settings>,
+    demand: &Demand,
     replicas_first: bool,
 ) -> Acquired {
     let mut since = None;
@@ -52,12 +48,12 @@ async fn wait_for_server(
         if account.paused.get() {
             Box::pin(resumed(worker, account)).await?;
         }
-        if replicas_first && let Some(server) = any_replica(worker, account, settings).await {
+        if replicas_first && let Some(server) = any_replica(worker, account, demand).await {
             return Ok(server);
         }
         let view = worker.view();
         if let Some(at) = view.writer {
-            match connection(worker, account, settings, at, since).await {
+            match connection(worker, account, demand, at, since).await {
                 Ok(server) if account.paused.get() => {
                     account.put(server);
                     continue;
@@ -132,7 +128,7 @@ enum Failed {
 async fn connection(
     worker: &Rc<Worker>,
     account: &Rc<Account>,
-    settings: &Rc<Settings>,
+    demand: &Demand,
     at: Writer,
     held: Option<u64>,
 ) -> Result<Box<Server>, Failed> {
@@ -144,7 +140,7 @@ async fn connection(
     loop {
         let left = (came + spec.wait_ms).saturating_sub(worker.now());
         let wait = (|| worker.now(), left);
-        match pool.take(part, settings, spec.waiting_max, wait, held.or(Some(came))).await {
+        match pool.take(part, demand, spec.waiting_max, wait, held.or(Some(came))).await {
             // The gate closes before the view changes: an answer to anything sent now would be cut
             // off.
             Had::Server(server) if server.is_over() => {
@@ -152,8 +148,7 @@ async fn connection(
             }
             Had::Server(server) => return Ok(server),
             Had::Place(place) => {
-                match Box::pin(open_or_take(worker, (account, settings), place, at.here, part))
-                    .await
+                match Box::pin(open_or_take(worker, (account, demand), place, at.here, part)).await
                 {
                     Ok(server) if server.is_over() => {
                         return Err(Failed::Later("the writer's term has just ended".to_owned()));
@@ -184,14 +179,17 @@ async fn connection(
 /// does not need, so the client takes any connection that is free first. The pool then gets the new one.
 async fn open_or_take(
     worker: &Rc<Worker>,
-    (account, settings): (&Rc<Account>, &Rc<Settings>),
+    (account, demand): (&Rc<Account>, &Demand),
     place: Place,
     here: bool,
     part: Part,
 ) -> Result<Box<Server>, Gone> {
     let pool = place.pool();
     let (worker, account) = (Rc::clone(worker), Rc::clone(account));
-    let first = if part == Part::Replica { Rc::default() } else { Rc::clone(settings) };
+    let first = match part {
+        Part::Replica => Demand::spare(Rc::clone(&demand.startup)),
+        Part::Writer(_) => demand.clone(),
+    };
     let mut opening = Box::pin(async move {
         let pool = place.pool();
         let mut server =
@@ -208,7 +206,7 @@ async fn open_or_take(
     pool.slow_logins.update(|count| count + 1);
     tokio::task::spawn_local(async move {
         let opened = opening.await;
-        own_pool.slow_logins.update(|count| count - 1);
+        own_pool.after_slow_login();
         if let Err(Ok(server)) = done.send(opened) {
             own_pool.put(server);
         }
@@ -216,7 +214,7 @@ async fn open_or_take(
     tokio::select! {
         biased;
         Ok(opened) = opened => opened,
-        free = pool.next_free(part, settings) => Ok(free),
+        free = pool.next_free(part, demand) => Ok(free),
     }
 }
 
@@ -238,6 +236,16 @@ pub(crate) fn pool_full(account: &Account, full: Full) -> Report {
                 .hint("Nothing ran. Raise gateway.pool.size or gateway.pool.waiting_max.")
         }
     }
+}
+
+/// The SQLSTATEs with which PostgreSQL rejects a setting in a startup packet.
+const REJECTED_PARAMETER: [&str; 6] = ["0A000", "22023", "25001", "42602", "42704", "55P02"];
+
+/// Such an error ends the session, which must not go on without the setting.
+pub(crate) fn rejected_parameter(code: &'static str, message: String) -> Report {
+    Report::fatal(code, message)
+        .detail("PostgreSQL rejected a setting in the connection parameters.")
+        .hint("Correct the connection string or the driver's connection parameters.")
 }
 
 /// Classifies a failed attempt to open a connection.
@@ -263,7 +271,10 @@ fn failed(gone: Gone, account: &Account) -> Failed {
         "42501" => "42501",
         "28000" => "28000",
         "28P01" => "28P01",
-        _ => "08004",
+        _ => match REJECTED_PARAMETER.into_iter().find(|known| *known == code) {
+            Some(code) => return Failed::Report(Box::new(rejected_parameter(code, message))),
+            None => "08004",
+        },
     };
     Failed::Report(Box::new(Report::error(code, message)))
 }
@@ -272,12 +283,12 @@ fn failed(gone: Gone, account: &Account) -> Failed {
 async fn any_replica(
     worker: &Rc<Worker>,
     account: &Rc<Account>,
-    settings: &Rc<Settings>,
+    demand: &Demand,
 ) -> Option<Box<Server>> {
     let view = worker.view();
     for r in &view.replicas {
         let which = (r.node, r.incarnation);
-        match replica(worker, (account, settings), &view, which).await {
+        match replica(worker, (account, demand), &view, which).await {
             Ok(server) => return Some(server),
             Err(Missed::Away) => {}
             Err(Missed::Full(_)) => return None,
@@ -297,7 +308,7 @@ pub(crate) enum Missed {
 /// A connection to this start of a replica.
 pub(crate) async fn replica(
     worker: &Rc<Worker>,
-    (account, settings): (&Rc<Account>, &Rc<Settings>),
+    (account, demand): (&Rc<Account>, &Demand),
     view: &View,
     (node, incarnation): (NodeId, u64),
 ) -> Result<Box<Server>, Missed> {
@@ -307,12 +318,12 @@ pub(crate) async fn replica(
     let spec = account.spec();
     let wait = || (|| worker.now(), spec.wait_ms);
     loop {
-        match pool.take(Part::Replica, settings, spec.waiting_max, wait(), None).await {
+        match pool.take(Part::Replica, demand, spec.waiting_max, wait(), None).await {
             // The view describes an earlier start of that server.
             Had::Server(server) if server.incarnation != incarnation => drop(server),
             Had::Server(server) => return Ok(server),
             Had::Place(place) => {
-                let opening = open_or_take(worker, (account, settings), place, here, Part::Replica);
+                let opening = open_or_take(worker, (account, demand), place, here, Part::Replica);
                 let server = match Box::pin(opening).await {
                     Ok(server) => server,
                     Err(gone) => {

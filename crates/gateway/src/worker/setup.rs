@@ -11,6 +11,7 @@ use std::rc::Rc;
 
 use quorate_core::gateway::SynchronousCommit;
 use quorate_core::{NodeId, log_level};
+use quorate_wire::Startup;
 use quorate_wire::frame::HEADER;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, SemaphorePermit};
@@ -23,14 +24,14 @@ use crate::net::buffered_socket::Io;
 use crate::net::local_socket::LocalStream;
 use crate::nodes::stream_header;
 use crate::pool::account::Account;
+use crate::pool::demand::{Demand, Fit};
 use crate::pool::fence::Fence;
 use crate::pool::server::{Answer, DATABASE_ID, Gone, Part, ROLE_ID, Server, catalog_query};
 use crate::protocol::commit_floor;
-use crate::protocol::settings::Settings;
 use crate::stream::BoxStream;
 use crate::transaction::hidden_warnings;
-use crate::worker::connect_privilege;
 use crate::worker::thread::Worker;
+use crate::worker::{connect_privilege, login_trigger};
 use crate::world::Writer;
 
 /// What a connection is for.
@@ -60,7 +61,7 @@ pub(super) struct Setup<'a> {
     pub(super) node: NodeId,
     pub(super) here: bool,
     pub(super) part: Part,
-    pub(super) settings: &'a Rc<Settings>,
+    pub(super) demand: &'a Demand,
     pub(super) purpose: Purpose,
 }
 
@@ -146,19 +147,25 @@ impl Setup<'_> {
         overrides: Overrides,
         reached: &Notify,
     ) -> Result<LoggedIn, Gone> {
-        let Self { worker, account, node, here, part, settings, .. } = *self;
+        let Self { worker, account, node, here, part, demand, .. } = *self;
         let (io, fence, admission) = self.socket(far).await?;
         // The connection counts as opened before its first query: if a setting changes during the
         // login, the connection is replaced, too.
         let began = worker.now();
-        let mut startup = account.startup(part == Part::Replica, overrides.raised);
-        if overrides.skips_triggers {
-            startup.set("event_triggers", "off");
-        }
+        let startup = self.packet(overrides);
+        let is_direct = matches!(demand.fit, Fit::Direct(_));
         let query = facts_query(part);
         let send_ahead = |server: &mut Server| {
+            if is_direct {
+                server.greeting = Some(Default::default());
+                return;
+            }
+            server.origin.startup = Rc::clone(&demand.startup);
+            server.applied = Rc::clone(&demand.startup);
             server.send_ahead(query.clone());
-            server.apply_ahead(settings);
+            if !account.has_login_trigger.get() {
+                server.apply_ahead(&demand.settings);
+            }
         };
         let server =
             Server::open(io, (node, part, fence), &startup, here, began, send_ahead, || {
@@ -167,6 +174,9 @@ impl Setup<'_> {
         let mut server = Box::new(server.await?);
         server.admission = admission;
         worker.follow(&server);
+        if is_direct {
+            return Ok(LoggedIn { server, facts: Answer::default() });
+        }
         // Not repeated after an error, because it would then show the client's settings.
         let facts = match server.is_ahead() && part != Part::Replica {
             true => server.ask(&query).await?,
@@ -181,7 +191,23 @@ impl Setup<'_> {
             }
             Part::Replica => self.check_replica(&mut server, &facts)?,
         }
+        if matches!(self.purpose, Purpose::Pool | Purpose::Extra) {
+            let has_trigger = facts.column(0, 5) == Some(b"t");
+            login_trigger::record(worker, account, &mut server, has_trigger).await?;
+        }
         Ok(LoggedIn { server, facts })
+    }
+
+    fn packet(&self, overrides: Overrides) -> Startup {
+        if let Fit::Direct(packet) = &self.demand.fit {
+            return Startup::clone(packet);
+        }
+        let is_replica = self.part == Part::Replica;
+        let mut packet = self.account.startup(is_replica, overrides.raised, &self.demand.startup);
+        if overrides.skips_triggers {
+            packet.set("event_triggers", "off");
+        }
+        packet
     }
 
     async fn socket(
@@ -262,15 +288,17 @@ async fn in_turn<T>(turn: Option<SemaphorePermit<'_>>, login: impl Future<Output
 
 /// The first query of a session.
 fn facts_query(part: Part) -> Vec<u8> {
-    let sql = match part {
+    let first = match part {
         Part::Writer(_) => format!(
-            "SELECT current_setting('client_min_messages'), {ROLE_ID}, \
+            "current_setting('client_min_messages'), {ROLE_ID}, \
              current_setting('log_min_messages'), current_setting('synchronous_commit'), \
              {DATABASE_ID}"
         ),
         Part::Replica => format!(
-            "SELECT (1000000 * extract(epoch FROM pg_postmaster_start_time()))::bigint, {ROLE_ID}"
+            "(1000000 * extract(epoch FROM pg_postmaster_start_time()))::bigint, {ROLE_ID}, \
+             NULL, NULL, NULL"
         ),
     };
+    let sql = format!("SELECT {first}, {}", login_trigger::EXISTS);
     catalog_query(sql.as_bytes())
 }

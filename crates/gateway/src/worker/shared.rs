@@ -179,6 +179,11 @@ impl Shared {
 
     /// Cancels what the client with this key waits for. False if no client here has the key.
     pub(crate) async fn cancel(&self, key: CancelKey) -> bool {
+        if key.pid.cast_unsigned() <= limits::CLIENT_ID_MASK {
+            // A direct client has a real process ID, which names no thread.
+            let found = self.ask_all(|done| Order::Cancel(key.clone(), done)).await;
+            return found.is_some_and(|found| found.contains(&true));
+        }
         self.about_client(key.pid as u32, |done| Order::Cancel(key, done)).await.unwrap_or(false)
     }
 

@@ -8,6 +8,7 @@ use tokio_postgres::Client;
 
 use crate::closing::{after, closing, fatal};
 use crate::door::{Door, Mode, in_both_modes};
+use crate::logins::cancel;
 use crate::raw::Say;
 
 in_both_modes! {
@@ -18,6 +19,7 @@ in_both_modes! {
     a_write_is_answered_by_its_id
     a_write_without_an_id_needs_the_end_of_its_process
     no_write_is_repeated_beside_foreign_tables
+    a_cancelled_request_does_not_begin_again
     a_large_answer_gets_its_tag_after_the_commit
 }
 
@@ -213,6 +215,39 @@ async fn a_write_without_an_id_needs_the_end_of_its_process(mode: Mode) -> Resul
         assert_eq!(raw.answer().await?.code(), code);
     }
     assert_eq!(door.value(COUNT).await?, "1");
+    Ok(())
+}
+
+async fn a_cancelled_request_does_not_begin_again(mode: Mode) -> Result<()> {
+    let (door, admin) = open(mode).await?;
+    // Like a process that hangs, this code survives the cancel request.
+    door.define(
+        "CREATE FUNCTION stubborn() RETURNS int STABLE LANGUAGE plpgsql AS $$ BEGIN \
+         PERFORM FROM door; RETURN 1; \
+         EXCEPTION WHEN query_canceled THEN PERFORM FROM second_door; RETURN 1; END $$; \
+         CREATE TABLE second_door ()",
+    )
+    .await?;
+    let write = "INSERT INTO t VALUES (stubborn())";
+    for (before, sql) in [(&[][..], write), (&[], "SELECT stubborn()"), (&["BEGIN"], write)] {
+        let mut raw = after(&door, before).await?;
+        admin.batch_execute("BEGIN; LOCK door, second_door").await?;
+        raw.say(Say::new().statement(sql).sync()).await?;
+        door.in_server(WAITS).await;
+        cancel(&door, raw.key.clone().unwrap()).await?;
+        door.in_server(
+            "pid IN (SELECT pid FROM pg_locks WHERE relation = 'second_door'::regclass \
+                        AND NOT granted)",
+        )
+        .await;
+        door.change(|view| view.writer = None);
+        door.heard().await;
+        door.value(&terminate(WAITS)).await?;
+        admin.batch_execute("COMMIT").await?;
+        promote(&door, "").await?;
+        assert_eq!(raw.until(b'E').await?.rows.len(), 0, "{sql}");
+    }
+    assert_eq!(door.value(COUNT).await?, "0");
     Ok(())
 }
 

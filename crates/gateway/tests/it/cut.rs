@@ -995,7 +995,7 @@ async fn a_cancelled_wait_without_a_warning_holds_the_answer(mode: Mode) -> Resu
         (false, "", vec![], Say::new().query(&format!("{HUSH}; {INSERT}"))),
         (false, by_login, vec![], Say::new().statement(INSERT).sync()),
         (true, "", vec![], Say::new().query(INSERT)),
-        (true, "-c client_min_messages=notice", vec!["BEGIN", reset, INSERT], commit()),
+        (true, "", vec!["SET client_min_messages = notice", "BEGIN", reset, INSERT], commit()),
         (false, "", vec!["BEGIN", "SELECT hush()", INSERT], commit()),
     ] {
         let door = Door::before(Arc::clone(&server), mode, wanted(), None).await?;

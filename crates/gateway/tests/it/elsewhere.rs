@@ -259,7 +259,7 @@ async fn a_cancel_request_does_not_hit_an_abandoned_connection(mode: Mode) -> Re
     cancel(&door, moves.key.clone().unwrap()).await?;
     assert!(other.is_silent().await, "it was cancelled");
     door.writer(Term(TERM.0 + 1));
-    moves.answer().await?.ok();
+    assert_eq!(moves.answer().await?.code(), "57014");
     Ok(())
 }
 

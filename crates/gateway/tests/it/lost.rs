@@ -348,21 +348,15 @@ async fn lost_history_is_reported_once_wherever_the_session_continues(mode: Mode
             assert_eq!(raw.value("SELECT 1").await?, "1", "it goes by what was kept");
             raw.ask(&lost).await?.ok();
         }
-        // A new write does not replace the lost history.
-        raw.ask("INSERT INTO t VALUES (1)").await?.ok();
-        assert_eq!(raw.ask("SELECT 1").await?.code(), "QR010", "{split}");
+        assert_eq!(raw.ask("INSERT INTO t VALUES (1)").await?.code(), "QR010", "{split}");
+        assert_eq!(raw.value("SELECT count(*) FROM t").await?, "0");
         raw.ask(&lost).await?.ok();
     }
     raw.ask("SET quorate.token = ''").await?.ok();
     assert_eq!(raw.value("SELECT 1").await?, "1");
-    // Neither does a write that is lost itself.
+    raw.ask("SET quorate.consistency = eventual").await?.ok();
     raw.ask(&lost).await?.ok();
-    raw.say(Say::new().query("DO 'BEGIN PERFORM pg_sleep(60); END'")).await?;
-    door.in_server("wait_event = 'PgSleep'").await;
-    door.no_writer();
-    assert_eq!(raw.answer().await?.code(), "08007");
-    door.writer(Term(NEXT.0 + 1));
-    assert_eq!(raw.ask("SELECT 1").await?.code(), "QR010");
+    assert_eq!(raw.ask("DO 'BEGIN END'").await?.code(), "QR010");
     Ok(())
 }
 

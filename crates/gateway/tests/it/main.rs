@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // all of it is a test
 
+mod as_sent;
 mod blocks;
 mod bounds;
 mod carried_over;
@@ -13,6 +14,7 @@ mod cut;
 mod cut_off;
 mod deferred;
 mod definitions;
+mod direct;
 mod distance;
 mod door;
 mod drain;
@@ -25,6 +27,7 @@ mod governed;
 mod line;
 mod locked_catalogs;
 mod log;
+mod login_values;
 mod login_warnings;
 mod logins;
 mod lost;
@@ -37,6 +40,7 @@ mod prepared;
 mod raw;
 mod read_only;
 mod reads;
+mod real_state;
 mod refused;
 mod relayed;
 mod replication;

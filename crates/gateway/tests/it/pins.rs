@@ -296,7 +296,8 @@ async fn the_servers_own_functions_add_no_check_to_writes(mode: Mode) -> Result<
         );
         door.define(&sql).await?;
         let mut a = door.raw().await?;
-        // Each check of a session scans this index.
+        // Each check of a session that has had a temporary table scans this index.
+        a.ask("CREATE TEMP TABLE gone () ON COMMIT DROP").await?.ok();
         let scans = "SELECT pg_stat_get_numscans(i) + pg_stat_get_xact_numscans(i) \
                      FROM to_regclass('pg_depend_reference_index') i";
         let before: i64 = a.value(scans).await?.parse()?;

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
 use tokio_postgres::SimpleQueryRow;
 
 use super::{Admin, need};
@@ -11,14 +10,6 @@ use crate::Error;
 
 /// Most tables that are named, so that they fit into a sentence.
 const NAMED_MAX: usize = 10;
-
-/// Each database, and whether its catalogs are free. A login that waits for a catalog ignores all
-/// timeouts, and outlives its client.
-const DATABASES: &str = "
-SELECT datname, oid NOT IN (
-    SELECT database FROM pg_locks
-    WHERE locktype = 'relation' AND relation < 16384 AND mode = 'AccessExclusiveLock')
-FROM pg_database WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2 ORDER BY 1";
 
 const TABLES: &str = "
 SELECT format('%I.%I.%I', current_database(), nspname, relname), count(*) OVER ()
@@ -42,25 +33,13 @@ impl Admin {
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`] if it cannot list the databases; [`Error::Unreadable`].
     pub async fn unlogged_tables(&self, within: Duration) -> Result<UnloggedSearch, Error> {
-        let deadline = Instant::now() + within;
-        let mut search = UnloggedSearch::default();
-        for database in self.questions.ask("list the databases", DATABASES).await?.rows {
-            let is_readable = database.get(1) == Some("t") && Instant::now() < deadline;
-            let rows = match database.get(0).filter(|_| is_readable) {
-                Some(name) => timeout_at(deadline, Box::pin(self.unlogged_in(name))).await.ok(),
-                None => None,
-            };
-            match rows {
-                Some(Ok(rows)) => search.add(&rows)?,
-                Some(Err(_)) | None => search.unread_databases += 1,
-            }
+        let sql = format!("{TABLES} LIMIT {NAMED_MAX}");
+        let found = self.in_each_database("list the unlogged tables", &sql, within).await?;
+        let mut search = UnloggedSearch { unread_databases: found.unread, ..Default::default() };
+        for rows in &found.answers {
+            search.add(rows)?;
         }
         Ok(search)
-    }
-
-    async fn unlogged_in(&self, database: &str) -> Result<Vec<SimpleQueryRow>, Error> {
-        let session = self.background(database).await?;
-        session.rows("list the unlogged tables", &format!("{TABLES} LIMIT {NAMED_MAX}")).await
     }
 }
 

@@ -1,5 +1,6 @@
 //! `quorate config`: shows, changes, compares and rolls back the cluster document.
 
+mod choices;
 mod get;
 mod origins;
 
@@ -92,7 +93,10 @@ pub(crate) async fn config(global: &Global, command: ConfigCommand) -> Result<()
             Ok(())
         }
         ConfigCommand::Set { key, value, dry_run } => {
-            change(global, dry_run, |now| with_value(now, &key, &value)).await.map(drop)
+            let choice = choices::of_key(global, &key).await?;
+            let edit =
+                |now: &Document| choices::confirm(now, choice, with_value(now, &key, &value)?);
+            change(global, dry_run, edit).await.map(drop)
         }
         ConfigCommand::Unset { key, dry_run } => {
             change(global, dry_run, |now| without_value(now, &key)).await.map(drop)
@@ -281,10 +285,7 @@ async fn edit(global: &Global) -> Result<()> {
 
 async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool) -> Result<()> {
     let mut document = text_file::document(text).context("cannot read the cluster document")?;
-    if !sets_consistency(text) {
-        document.gateway.consistency = now.document.gateway.consistency.when_left_out();
-    }
-    document.gateway.pool.keep_choice_of(&now.document.gateway.pool);
+    document.gateway.keep_choices_of(&now.document.gateway, sets_consistency(text));
     let mut problems = hidden_values::restore(&mut document, &now.document);
     // Without the admin token, only the node knows all values.
     if !hidden_values::has_any(&document) {
@@ -307,9 +308,13 @@ async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool
         return Ok(());
     }
     let mut given = tier::spelled_out(&document);
-    // Serializing leaves out sections with only defaults. Without `consistency`, the node would
-    // choose a value that depends on the current document.
-    given["gateway"]["consistency"] = json!(document.gateway.consistency);
+    // Serializing leaves out a section with only defaults, and otherwise spells out every value. But
+    // the node takes a level that is named for the operator's choice.
+    if sets_consistency(text) {
+        given["gateway"]["consistency"] = json!(document.gateway.consistency);
+    } else if let Some(section) = given.get_mut("gateway").and_then(|it| it.as_object_mut()) {
+        section.remove("consistency");
+    }
     if document.defaults != now.document.defaults {
         given["defaults"] = json!(document.defaults);
     }
@@ -388,8 +393,7 @@ fn changed(document: &Document, key: &str, value: Option<toml::Value>) -> Result
 /// A note that names the settings which change only because `text` omits them.
 fn reset_note(before: &DocumentVersion, text: &str) -> Result<Option<String>> {
     let mut after = text_file::document(text)?;
-    after.gateway.consistency = before.document.gateway.consistency.when_left_out();
-    after.gateway.pool.keep_choice_of(&before.document.gateway.pool);
+    after.gateway.keep_choices_of(&before.document.gateway, sets_consistency(text));
     let [old, new] = [&before.document, &after].map(toml::Table::try_from);
     let mut names = config_keys::reset(&old?, &text.parse()?, &new?);
     if names.len() > RESET_NAMES_MAX {

@@ -39,7 +39,7 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         }
         Command::Drain { node, wait } => drain::drain(global, node, wait).await,
         Command::Undrain { node, wait } => drain::undrain(global, node, wait).await,
-        Command::Psql { arguments } => psql::psql(global, &arguments).await,
+        Command::Psql { direct, arguments } => psql::psql(global, direct, &arguments).await,
         Command::Pause => operate::pause(global, true).await,
         Command::Resume => operate::pause(global, false).await,
         Command::Restart { node, rolling, wait } => {

@@ -254,6 +254,10 @@ pub enum Command {
     /// The role is `postgres`, unless -U or PGUSER names another. psql asks for the password, unless
     /// the node's file `superuser.password` has it.
     Psql {
+        /// Use a plain connection to the writer, as in a pool with `mode = "direct"`. Only
+        /// superusers may.
+        #[arg(long)]
+        direct: bool,
         /// Arguments for psql, after all options of Quorate.
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<std::ffi::OsString>,

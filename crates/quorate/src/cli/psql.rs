@@ -22,7 +22,7 @@ use super::{Global, api_client};
 const TRIAL_SECONDS: &str = "10";
 
 /// Replaces this process by psql.
-pub(super) async fn psql(global: &Global, arguments: &[OsString]) -> Result<()> {
+pub(super) async fn psql(global: &Global, direct: bool, arguments: &[OsString]) -> Result<()> {
     // While the node is stopped, any program could have its port, and ask for the password.
     let status = api_client::call::<Status>(global, ()).await?;
     let config = global.url.is_none().then(|| Config::load(global.dir())).transpose()?;
@@ -56,8 +56,13 @@ pub(super) async fn psql(global: &Global, arguments: &[OsString]) -> Result<()> 
         trial.args(["-Xw", "-U", SUPERUSER, "-d", "postgres", "-c", r"\q"]);
         trial.env("PGCONNECT_TIMEOUT", TRIAL_SECONDS).output().is_ok_and(|it| it.status.success())
     });
-    Err(command(passwords.as_ref()).args(arguments).exec())
-        .context("cannot run psql: install PostgreSQL's client")
+    let mut psql = command(passwords.as_ref());
+    if direct {
+        let mut options = std::env::var_os("PGOPTIONS").unwrap_or_default();
+        options.push(" -c quorate.mode=direct");
+        psql.env("PGOPTIONS", options);
+    }
+    Err(psql.args(arguments).exec()).context("cannot run psql: install PostgreSQL's client")
 }
 
 /// The address at which this host reaches one of its ports.

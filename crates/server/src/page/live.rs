@@ -23,8 +23,8 @@ use super::limits::{
     WATCHERS_MAX,
 };
 use super::picture::{Period, Source};
+use super::searches::LastSearches;
 use super::trend::Trend;
-use super::unlogged::LastUnlogged;
 use super::view::{Section, Viewer, client_list, lag, load, personal, sections};
 use super::{clients, database};
 use crate::latest::Latest;
@@ -73,8 +73,8 @@ pub(crate) struct Live {
     pub metrics: Latest<Arc<Metrics>>,
     /// The last result of `quorate review`.
     pub review: Latest<Vec<Item>>,
-    /// The unlogged tables, for that review.
-    pub unlogged: LastUnlogged,
+    /// The searches in all databases, for that review.
+    pub searches: LastSearches,
     /// The last list of clients.
     pub clients: Memo<Arc<ClientsReport>>,
     /// The last reports of the servers' load.
@@ -90,7 +90,7 @@ impl Default for Live {
             trend: Arc::default(),
             metrics: Latest::default(),
             review: Latest::default(),
-            unlogged: LastUnlogged::default(),
+            searches: LastSearches::default(),
             clients: Memo::default(),
             database: Memo::default(),
         }

@@ -135,8 +135,9 @@ impl Source for Local {
         let meter = api.meter.clone();
         let read = async move { meter.read().await.ok().map(Arc::new) };
         let meter = live.metrics.get(Duration::ZERO, METER_WAIT, read);
-        let (own, unlogged) = (api.clone(), live.unlogged.get(api));
-        let checks = async move { Some(checklist(&own, unlogged).await) };
+        let own = api.clone();
+        let found = live.searches.get(api);
+        let checks = async move { Some(checklist(&own, found).await) };
         let earlier = api.agent.status();
         let panels = async {
             let mut panels = Vec::new();

@@ -1,32 +1,31 @@
-//! Searches for unlogged tables in the background, because the page cannot wait for that.
+//! Runs the review's searches in the background, because the page cannot wait for that.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_api::unlogged::UnloggedTables;
 use tokio::sync::watch;
 
 use crate::context::Api;
-use crate::routes::unlogged;
+use crate::routes::searches::{self, Searches};
 
-/// Interval between two searches while somebody watches. Each logs in to all databases, for up to 3 s.
+/// Interval between two searches while somebody watches. Each logs in to all databases, twice.
 const SEARCH_EVERY: Duration = Duration::from_secs(1200);
 
 /// The last search.
 #[derive(Debug, Default)]
-pub(crate) struct LastUnlogged {
+pub(crate) struct LastSearches {
     began: Mutex<Option<Instant>>,
-    found: watch::Sender<Option<UnloggedTables>>,
+    found: watch::Sender<Searches>,
 }
 
-impl LastUnlogged {
+impl LastSearches {
     /// Returns the last result, and begins the next search if that is due.
-    pub(super) fn get(&self, api: &Api) -> Option<UnloggedTables> {
+    pub(super) fn get(&self, api: &Api) -> Searches {
         let mut began = self.began.lock().unwrap_or_else(PoisonError::into_inner);
         if began.is_none_or(|at| at.elapsed() >= SEARCH_EVERY) {
             *began = Some(Instant::now());
             let (api, found) = (api.clone(), self.found.clone());
-            tokio::spawn(async move { found.send_replace(unlogged::find(&api).await) });
+            tokio::spawn(async move { found.send_replace(searches::run(&api).await) });
         }
         self.found.borrow().clone()
     }

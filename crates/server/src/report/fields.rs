@@ -34,6 +34,7 @@ const OF_STATUS: &[&str] = &[
 /// Settings of the cluster document that choose among Quorate's words or nodes.
 const OF_DOCUMENT: &[&str] = &[
     "action",
+    "chosen",
     "consistency",
     "drill",
     "drop",

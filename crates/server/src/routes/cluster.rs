@@ -13,7 +13,6 @@ use quorate_api::cluster::{
 };
 use quorate_api::review::{Item, Review};
 use quorate_api::status::{ClusterStatus, writes};
-use quorate_api::unlogged::UnloggedTables;
 use quorate_consensus::{Consensus, Kind as ErrorKind};
 use quorate_core::authority::{self, Phase};
 use quorate_core::candidates::Candidate;
@@ -24,7 +23,8 @@ use quorate_link::Authority;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::{documents, unlogged};
+use super::documents;
+use super::searches::{self, Searches};
 use crate::context::{Api, Reply, Routes, forward, propose};
 use crate::subsystems::tables::routes::check_loss;
 use crate::web::problem::{Problem, refused, unavailable};
@@ -63,11 +63,11 @@ async fn events(api: Api, (): ()) -> Reply<Events> {
 }
 
 async fn review(api: Api, (): ()) -> Reply<Review> {
-    Ok(checklist(&api, unlogged::find(&api).await).await)
+    Ok(checklist(&api, searches::run(&api).await).await)
 }
 
 /// The checklist of `quorate review`.
-pub(crate) async fn checklist(api: &Api, unlogged: Option<UnloggedTables>) -> Vec<Item> {
+pub(crate) async fn checklist(api: &Api, found: Searches) -> Vec<Item> {
     let state = api.node.parts.consensus.state();
     let lowered = match &api.node.parts.database {
         Some(database) => database.admin.lowered_commits().await.ok(),
@@ -80,7 +80,8 @@ pub(crate) async fn checklist(api: &Api, unlogged: Option<UnloggedTables>) -> Ve
         drills: &drills,
         validations: &state.validations,
         lowered,
-        unlogged,
+        unlogged: found.unlogged,
+        extensions: found.extensions,
         scraped: api.scraped.last(),
         at: wall_millis(),
     };

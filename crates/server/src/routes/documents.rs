@@ -8,6 +8,7 @@ use quorate_api::documents::{
     DocumentAccepted, DocumentRequest, Documents, DocumentsQuery, SetDocument, SpelledOut,
 };
 use quorate_api::tier;
+use quorate_core::compatibility::CHOICES_FORMAT;
 use quorate_core::document::{Document, Invalid};
 use quorate_core::gateway::access::{AccessRule, Action, Address};
 use quorate_core::state::{Change, DocumentVersion, NodeKind, State as ClusterState};
@@ -77,10 +78,10 @@ async fn set_document(api: Api, ask: DocumentRequest) -> Reply<SetDocument> {
     if !names_defaults {
         document.defaults = state.document().defaults.clone();
     }
-    if !names_level {
-        document.gateway.consistency = state.document().gateway.consistency.when_left_out();
+    document.gateway.keep_choices_of(&state.document().gateway, names_level);
+    if api.node.all_read(CHOICES_FORMAT) {
+        document.gateway.record_choices(&state.document().gateway, names_level);
     }
-    document.gateway.pool.keep_choice_of(&state.document().gateway.pool);
     let mut notes = forget_departed(&state, &mut document);
     let stored = state.documents.iter().rev().map(|version| &version.document.gateway);
     let mut problems = document.gateway.restore_secrets(stored);
@@ -96,6 +97,8 @@ async fn set_document(api: Api, ask: DocumentRequest) -> Reply<SetDocument> {
     notes.extend(new_roles(state.data_nodes(), &before, &document));
     notes.extend(tier::overrides(&before, &document));
     notes.extend(locked_out(&before.gateway.access, &document.gateway.access));
+    let known = before.gateway.weakened_promises();
+    notes.extend(document.gateway.weakened_promises().into_iter().filter(|it| !known.contains(it)));
     let expect_version = ask.expect_version;
     let change = Change::SetDocument { expect_version, document: document.clone() };
     // An older node knows neither the archive nor the request that tests it.

@@ -27,7 +27,7 @@ async fn unlogged(api: Api, (): ()) -> Reply<Unlogged> {
 
 /// Asks the writer, whose catalogs are the newest. If there is none, or it runs an older release,
 /// this node's copy answers.
-pub(crate) async fn find(api: &Api) -> Option<UnloggedTables> {
+pub(super) async fn find(api: &Api) -> Option<UnloggedTables> {
     let found = async {
         match forward::<Unlogged>(api, writer_name(api).ok(), &()).await {
             Some(Ok(tables)) => Some(tables),

@@ -1,5 +1,5 @@
-//! Reports a gateway that does not answer, and pools that lack server connections or a choice about
-//! lost work.
+//! Reports a gateway that does not answer, and pools that lack server connections or one of the
+//! operator's choices.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -9,8 +9,9 @@ use futures_util::future::BoxFuture;
 use quorate_agent::Node;
 use quorate_api::status::ClusterStatus;
 use quorate_core::NodeId;
-use quorate_core::compatibility::LOST_WORK_FORMAT;
+use quorate_core::compatibility::{CHOICES_FORMAT, LOST_WORK_FORMAT};
 use quorate_core::finding::{Finding, Severity};
+use quorate_core::gateway::Choice;
 use quorate_gateway::{Meter, Shortage};
 
 use crate::context::{Api, Panel, Routes, Subsystem};
@@ -59,7 +60,8 @@ impl Subsystem for Pools {
         let short = all.iter().take(POOLS_MAX).map(|short| finding(self.node.parts.me, short));
         let is_silent = self.meter.get().is_some_and(Meter::has_silent_thread);
         let silent = is_silent.then(|| silent(self.node.parts.me));
-        silent.into_iter().chain(short).chain(lost_work_unchosen(&self.node)).collect()
+        let unchosen = [lost_work_unchosen(&self.node), reuse_unchosen(&self.node)];
+        silent.into_iter().chain(short).chain(unchosen.into_iter().flatten()).collect()
     }
 
     fn metrics(&self, _: &ClusterStatus, _: &mut Out<'_>) -> fmt::Result {
@@ -84,17 +86,29 @@ fn silent(gateway: NodeId) -> Finding {
 fn lost_work_unchosen(node: &Node) -> Option<Finding> {
     let state = node.parts.consensus.state();
     node.serves(&state)?;
-    let is_upgraded = |name: &NodeId| {
-        *name == node.parts.me
-            || node.parts.health.status_of(*name).is_some_and(|it| it.format >= LOST_WORK_FORMAT)
-    };
     let is_unchosen = state.document().gateway.pool.on_lost_work.is_none();
     let sentence = "a connection stays open when a failover loses its work, and some programs then \
                     go on without that work";
     let remedy = "Run `quorate config set gateway.pool.on_lost_work close`, or choose `error` to \
                   keep this behaviour";
-    (is_unchosen && state.nodes.keys().all(is_upgraded)).then(|| {
+    (is_unchosen && node.all_read(LOST_WORK_FORMAT)).then(|| {
         Finding::new(AREA, "lost-work-unchosen", sentence).severity(Severity::Info).remedy(remedy)
+    })
+}
+
+/// The same for a `reuse_unnamed` that may only be the default of an earlier release.
+fn reuse_unchosen(node: &Node) -> Option<Finding> {
+    let state = node.parts.consensus.state();
+    node.serves(&state)?;
+    let is_unchosen = state.document().gateway.is_unchosen(Choice::ReuseUnnamed);
+    let sentence = "the gateway reuses the plans of unnamed statements, which can be far slower, \
+                    and can change the results of functions that are wrongly declared IMMUTABLE";
+    let remedy = "Run `quorate config set gateway.pool.reuse_unnamed false`, or choose `true` to \
+                  keep this behaviour";
+    (is_unchosen && node.all_read(CHOICES_FORMAT)).then(|| {
+        Finding::new(AREA, "reuse-unnamed-unchosen", sentence)
+            .severity(Severity::Info)
+            .remedy(remedy)
     })
 }
 

@@ -39,6 +39,9 @@ fn server(place: Place) -> Box<Server> {
         unasked: bytes::BytesMut::new(),
         prepared: Prepared::default(),
         unnamed: None,
+        origin: Default::default(),
+        greeting: None,
+        own_queries: 0,
         applied: Rc::default(),
         reported: Reported::new(),
         asks_xid: false,
@@ -79,7 +82,7 @@ impl Crowd {
     fn arrive(&mut self) {
         let pool = Rc::clone(&self.pool);
         let taking = async move {
-            pool.take(PART, &Rc::default(), usize::MAX, (|| 0, u64::MAX), None).await
+            pool.take(PART, &Demand::default(), usize::MAX, (|| 0, u64::MAX), None).await
         };
         self.waiting.push((self.arrived, Box::pin(taking)));
         self.arrived += 1;
@@ -197,7 +200,7 @@ fn a_held_client_goes_before_later_ones() {
     for held in [7, 3, 5] {
         let pool = Rc::clone(&crowd.pool);
         let taking = async move {
-            pool.take(PART, &Rc::default(), usize::MAX, (|| 9, u64::MAX), Some(held)).await
+            pool.take(PART, &Demand::default(), usize::MAX, (|| 9, u64::MAX), Some(held)).await
         };
         crowd.waiting.push((held as usize, Box::pin(taking)));
         crowd.look();
@@ -277,7 +280,9 @@ fn an_expired_client_does_not_delay_those_behind_it() {
     crowd.look();
     let pool = Rc::clone(&crowd.pool);
     let mut late: Taking =
-        Box::pin(async move { pool.take(PART, &Rc::default(), usize::MAX, (|| 0, 5), None).await });
+        Box::pin(
+            async move { pool.take(PART, &Demand::default(), usize::MAX, (|| 0, 5), None).await },
+        );
     let mut cx = Context::from_waker(Waker::noop());
     assert!(late.as_mut().poll(&mut cx).is_pending());
     crowd.arrive();

@@ -1,4 +1,5 @@
-//! Clients that wait for a connection of a pool. The one that has waited longest goes first.
+//! Clients that wait for a connection of a pool. The one that has waited longest goes first,
+//! unless a free connection suits only another one that came at about the same time.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -6,14 +7,16 @@ use std::task::Poll;
 use std::time::Instant;
 
 use super::{Full, Had, Place, Pool};
+use crate::limits;
 use crate::net::wakeup::TaskWaker;
+use crate::pool::demand::Demand;
 use crate::pool::sequence_values::Kept;
 use crate::pool::server::{Part, Server};
-use crate::protocol::settings::Settings;
 
 /// A client that waits for a connection.
 #[derive(Default)]
 pub(super) struct Waiter {
+    demand: Demand,
     given: Cell<Option<Given>>,
     task_waker: TaskWaker,
     /// When it began to wait for any server, in milliseconds of the worker's clock. This decides
@@ -29,7 +32,7 @@ pub(super) struct Waiter {
 
 enum Given {
     Server(Box<Server>),
-    /// A place of the reserve.
+    /// A place of the reserve, or of a connection that did not suit.
     Place(Place),
     /// There may be a place or a connection now: try again.
     Look,
@@ -42,7 +45,7 @@ impl Pool {
     pub(crate) async fn take(
         self: &Rc<Self>,
         part: Part,
-        settings: &Rc<Settings>,
+        demand: &Demand,
         waiting_max: usize,
         (now, wait_ms): (impl Fn() -> u64, u64),
         held: Option<u64>,
@@ -50,7 +53,7 @@ impl Pool {
         let mut first = false;
         let mut came = None;
         loop {
-            if let Some(had) = self.now(part, settings, first) {
+            if let Some(had) = self.now(part, demand, first) {
                 self.note(came);
                 return had;
             }
@@ -60,6 +63,7 @@ impl Pool {
             // A client that tries again keeps its time of arrival.
             let (since, _) = *came.get_or_insert_with(|| (now(), Instant::now()));
             let waiter = Rc::new(Waiter {
+                demand: demand.clone(),
                 given: Cell::default(),
                 task_waker: TaskWaker::default(),
                 turn: held.unwrap_or(since),
@@ -86,16 +90,12 @@ impl Pool {
     }
 
     /// The next connection that is free, for a client whose own login is slow.
-    pub(crate) async fn next_free(
-        self: &Rc<Self>,
-        part: Part,
-        settings: &Rc<Settings>,
-    ) -> Box<Server> {
+    pub(crate) async fn next_free(self: &Rc<Self>, part: Part, demand: &Demand) -> Box<Server> {
         while self.part.get() == Some(part) {
-            if let Some(server) = self.ready(part, settings, true) {
+            if let Some(server) = self.ready(part, demand, true) {
                 return server;
             }
-            let waiter = Rc::<Waiter>::default();
+            let waiter = Rc::new(Waiter { demand: demand.clone(), ..Waiter::default() });
             self.logging_in.borrow_mut().retain(|other| !other.gone.get());
             self.logging_in.borrow_mut().push_back(Rc::clone(&waiter));
             match Waiting(&waiter, self).await {
@@ -133,22 +133,52 @@ impl Pool {
             // It closes, and its place goes to another thread.
             return;
         }
-        loop {
-            let first = server.as_ref().and_then(|_| self.logging_in.borrow_mut().pop_front());
-            let Some(waiter) = first.or_else(|| self.waiting.borrow_mut().pop_front()) else {
-                break;
-            };
-            if waiter.gone.get() {
-                continue;
+        let Some(server) = server else {
+            if let Some(waiter) = self.pop_first() {
+                waiter.give(Given::Look);
             }
-            waiter.give(match server.take() {
-                Some(server) => Given::Server(server),
-                None => Given::Look,
-            });
             return;
+        };
+        if let Some(waiter) = self.pop_suited(&server) {
+            return waiter.give(Given::Server(server));
         }
-        if let Some(server) = server {
-            self.idle.borrow_mut().push(server);
+        match self.may_replace().then(|| self.pop_first()).flatten() {
+            Some(waiter) => waiter.give(Place::of_closed(server).map_or(Given::Look, Given::Place)),
+            None => self.idle.borrow_mut().push(server),
+        }
+    }
+
+    fn pop_first(&self) -> Option<Rc<Waiter>> {
+        let mut waiting = self.waiting.borrow_mut();
+        std::iter::from_fn(|| waiting.pop_front()).find(|waiter| !waiter.gone.get())
+    }
+
+    /// The first client that can use this connection. In strict order, clients with two kinds of
+    /// startup parameters would replace a full pool's connection for every other transaction.
+    fn pop_suited(&self, server: &Server) -> Option<Rc<Waiter>> {
+        let is_suited = |waiter: &Rc<Waiter>| !waiter.gone.get() && waiter.demand.suits(server);
+        let mut logging_in = self.logging_in.borrow_mut();
+        if let Some(at) = logging_in.iter().position(is_suited) {
+            return logging_in.remove(at);
+        }
+        let mut waiting = self.waiting.borrow_mut();
+        while waiting.front().is_some_and(|waiter| waiter.gone.get()) {
+            waiting.pop_front();
+        }
+        let latest = match self.may_replace() {
+            true => waiting.front()?.turn + limits::OVERTAKE_MS,
+            false => u64::MAX,
+        };
+        let at = waiting.iter().take_while(|waiter| waiter.turn <= latest).position(is_suited)?;
+        waiting.remove(at)
+    }
+
+    /// Records the end of a slow login, which the clients behind it may have waited for.
+    pub(crate) fn after_slow_login(&self) {
+        self.slow_logins.update(|count| count - 1);
+        if self.may_replace() {
+            let idle = self.idle.borrow().len();
+            (0..idle).for_each(|_| self.next(None));
         }
     }
 

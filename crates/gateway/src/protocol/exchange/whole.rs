@@ -63,8 +63,8 @@ pub(crate) fn whole(answer: &[u8]) -> Option<Whole> {
         let (message, behind) = rest.split_at_checked(HEADER + body_len(header).ok()?)?;
         let body = &message[HEADER..];
         match header[0] {
-            // BindComplete, RowDescription, NoData and rows.
-            b'2' | b'T' | b'n' | DATA_ROW => rest = behind,
+            // ParseComplete, BindComplete, RowDescription, NoData and rows.
+            b'1' | b'2' | b'T' | b'n' | DATA_ROW => rest = behind,
             // CommandComplete. The effects of `DISCARD` and `DEALLOCATE` must be recorded, so they
             // do not match.
             b'C' if body.first() != Some(&b'D') => {

@@ -77,6 +77,7 @@ impl Relay<'_> {
     pub(super) fn parse(&mut self, message: &Message<'_>) -> Result<(), Error> {
         let Some((name, statement)) = self.accept_text(message)? else { return Ok(()) };
         let Self { client, server, preparer, .. } = self;
+        message_group::after_parse(client, &statement);
         if !name.is_empty() {
             client.statements.insert(name, Rc::clone(&statement));
             preparer.prepare(client, server, &statement, Whose::Named(name.into()));

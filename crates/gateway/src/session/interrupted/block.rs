@@ -51,6 +51,10 @@ pub(super) async fn resume(relay: &mut Relay<'_>, group: &Group) -> Option<Next<
     if !is_candidate(relay.client, relay.server, has_request) {
         return None;
     }
+    if !has_request {
+        // Such a cancel request has met no statement.
+        relay.client.handle.cancelled.set(false);
+    }
     next_writer::begin_wait(relay);
     let client = &mut *relay.client;
     let mut reads = std::mem::take(&mut client.transaction.block_reads);
@@ -140,7 +144,7 @@ impl Block<'_> {
         }
         checkout::settings(client, &mut server).await.map_err(|unset| {
             if let Unset::Emptied = unset {
-                client.final_error = Some(Box::new(unset.report(client)));
+                client.final_error = Some(Box::new(unset.report()));
             }
             Obstacle::NoServer
         })?;

@@ -32,18 +32,17 @@ pub(super) fn begin_wait(relay: &mut Relay<'_>) {
     let handle = &relay.client.handle;
     relay.server.place = None;
     handle.linked.take();
-    handle.cancelled.set(false);
     handle.state.set(State::Waiting);
 }
 
-/// `None` if the client cancels first, or is terminated.
+/// `None` if the client has cancelled its request, or is terminated.
 pub(super) async fn unless_cancelled<T>(
     handle: &Handle,
     work: impl Future<Output = T>,
 ) -> Option<T> {
     let mut work = pin!(work);
     std::future::poll_fn(|cx| {
-        if handle.cancelled.take() || handle.killed.get() {
+        if handle.cancelled.get() || handle.killed.get() {
             return Poll::Ready(None);
         }
         handle.task_waker.follow(cx.waker());

@@ -50,6 +50,8 @@ pub(crate) enum Bench {
     Continuity(continuity::Options),
     /// Cost of the gateway, compared with PgBouncer and a direct connection to the same PostgreSQL.
     Gateway(gateway::Options),
+    /// Processor time of proxy and PostgreSQL together for one statement, beside PgBouncer.
+    Cost(gateway::cost::Options),
     /// Reads on three nodes at `fresh`, compared with `strong`, with and without a CPU quota.
     Reads(gateway::Options),
     /// Three nodes on disk, compared with HAProxy, PgBouncer and three PostgreSQL servers.
@@ -140,6 +142,7 @@ fn main() -> Result<()> {
         Bench::Distance(options) => distance::run(&options),
         Bench::Continuity(options) => continuity::run(&options),
         Bench::Gateway(options) => gateway::run(&options),
+        Bench::Cost(options) => gateway::cost::run(&options),
         Bench::Reads(options) => gateway::reads::run(&options),
         Bench::Stack(options) => gateway::stack::run(&options),
         Bench::Size(options) => size::run(&options),

@@ -24,6 +24,7 @@ use crate::Build;
 
 pub(crate) mod bare;
 mod cases;
+pub(crate) mod cost;
 mod database;
 pub(crate) mod quota;
 pub(crate) mod reads;

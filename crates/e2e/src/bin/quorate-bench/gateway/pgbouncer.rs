@@ -12,6 +12,8 @@ use rustix::process::Pid;
 
 use super::rig::{PASSWORD, USER};
 
+/// The name under which it serves the benchmark's database in session mode.
+pub(crate) const SESSION_DATABASE: &str = "bench_session";
 /// Its path in Debian's package.
 const DEBIAN: &str = "/usr/sbin/pgbouncer";
 /// Time that it may take to listen.
@@ -99,9 +101,11 @@ impl Drop for PgBouncer {
 /// for each login.
 fn settings(users: &Path, socket: (&Path, u16), port: u16, pool: u32, clients: usize) -> String {
     let (socket_dir, server_port) = socket;
+    let server = format!("host={} port={server_port} dbname={USER}", socket_dir.display());
     format!(
         "[databases]\n\
-         {USER} = host={} port={server_port} dbname={USER}\n\
+         {USER} = {server}\n\
+         {SESSION_DATABASE} = {server} pool_mode=session\n\
          [pgbouncer]\n\
          listen_addr = 127.0.0.1\n\
          listen_port = {port}\n\
@@ -113,7 +117,6 @@ fn settings(users: &Path, socket: (&Path, u16), port: u16, pool: u32, clients: u
          max_client_conn = {clients}\n\
          log_connections = 0\n\
          log_disconnections = 0\n",
-        socket_dir.display(),
         users.display()
     )
 }

@@ -294,22 +294,34 @@ impl Rig {
 
     /// Versions, machine and settings, as a paragraph.
     pub(crate) fn describe(&self, options: &Options) -> Result<String> {
-        let version = local::one(&self.socket_dir(), "SHOW server_version")?;
-        let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-        let kind = if self.base == Path::new(MEMORY) { "memory" } else { "ordinary storage" };
         Ok(format!(
-            "{}; kernel {}; PostgreSQL {version}, {}; database at scale {} in {kind}; pool of {}; \
-             {} s a run, {} repetitions in alternating order; SCRAM everywhere. {}\n\n{}\n",
-            machine()?,
-            kernel.trim(),
-            self.pgbouncer.version()?,
-            options.scale,
-            options.pool,
+            "{}; {} s a run, {} repetitions in alternating order; SCRAM everywhere. {}\n\n{}\n",
+            self.setup(options)?,
             options.seconds,
             options.reps,
             processor(),
             self.contents
         ))
+    }
+
+    /// The machine, the versions, and the sizes of database and pools.
+    pub(crate) fn setup(&self, options: &Options) -> Result<String> {
+        let version = local::one(&self.socket_dir(), "SHOW server_version")?;
+        let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+        let kind = if self.base == Path::new(MEMORY) { "memory" } else { "ordinary storage" };
+        Ok(format!(
+            "{}; kernel {}; PostgreSQL {version}, {}; database at scale {} in {kind}; pool of {}",
+            machine()?,
+            kernel.trim(),
+            self.pgbouncer.version()?,
+            options.scale,
+            options.pool
+        ))
+    }
+
+    /// PgBouncer's address.
+    pub(crate) fn pgbouncer(&self) -> SocketAddr {
+        self.pgbouncer.address()
     }
 
     fn socket_dir(&self) -> PathBuf {

@@ -7,10 +7,10 @@ use anyhow::{Context, Result, bail};
 use super::client::Client;
 use super::difference::{Observation, Record, difference};
 use super::judge::judge;
-use super::rig::{ADMIN, APP, Rig, rows_of, select_rows};
-use super::route::Route;
+use super::rig::{ADMIN, Rig, rows_of, select_rows};
 use super::sequence::Step;
 use super::shrink::{shrink, smaller_sequences};
+use super::startup::Startup;
 use super::transcript::Phase;
 use super::violation::Failure;
 use super::{Comparison, excuses};
@@ -19,13 +19,13 @@ use crate::wire::Session;
 /// The second connections, which last for many sequences.
 pub(super) struct Observers {
     plain: Session,
-    /// In the order of [`Route::ALL`].
+    /// In the order of the routes.
     gateways: Vec<Session>,
 }
 
 impl Observers {
     pub(super) fn connect(rig: &Rig) -> Result<Self> {
-        let gateways = Route::ALL.iter().map(|route| rig.gateway(ADMIN, *route, ""));
+        let gateways = rig.pool_mode.routes().iter().map(|route| rig.gateway(ADMIN, *route));
         Ok(Self { plain: rig.plain(ADMIN)?, gateways: gateways.collect::<Result<_>>()? })
     }
 }
@@ -35,17 +35,20 @@ pub(super) fn compare(
     comparison: &Comparison,
     rig: &mut Rig,
     observers: &mut Observers,
+    startup: &Startup,
     steps: &[Step],
 ) -> Result<Option<Failure>> {
     // All routes use the same texts, so that clients meet each other's prepared statements.
     let owner = rig.new_owners(1);
-    let mut on_plain = |steps: &[Step]| play(rig.plain(APP)?, &mut observers.plain, owner, steps);
+    let mut on_plain =
+        |steps: &[Step]| play(rig, rig.plain_client(startup)?, &mut observers.plain, owner, steps);
     let expected = on_plain(steps)?;
     check_judge(&expected)?;
     // The second connection uses the other gateway and the other level.
-    for (route, observer) in Route::ALL.into_iter().zip(observers.gateways.iter_mut().rev()) {
+    for (route, observer) in rig.pool_mode.routes().iter().zip(observers.gateways.iter_mut().rev())
+    {
         let mut on_route =
-            |steps: &[Step]| play(rig.gateway(APP, route, "")?, observer, owner, steps);
+            |steps: &[Step]| play(rig, rig.client(*route, startup)?, observer, owner, steps);
         let found = difference(&expected, &on_route(steps)?);
         let Some(mut failure) = found.filter(|it| comparison.reports(it.violation.kind)) else {
             continue;
@@ -61,13 +64,19 @@ pub(super) fn compare(
             same.map(|smaller| failure = smaller).is_some()
         };
         shrink(steps.to_vec(), |steps| smaller_sequences(steps), fails);
-        failure.listing = format!("through {route}:\n{}", failure.listing);
+        failure.listing = format!("through {route}, with {startup}:\n{}", failure.listing);
         return Ok(Some(failure));
     }
     Ok(None)
 }
 
-fn play(session: Session, observer: &mut Session, owner: u32, steps: &[Step]) -> Result<Record> {
+fn play(
+    rig: &Rig,
+    session: Session,
+    observer: &mut Session,
+    owner: u32,
+    steps: &[Step],
+) -> Result<Record> {
     let reset = format!(
         "DELETE FROM items WHERE owner = {owner}; DELETE FROM keys WHERE owner = {owner}; \
          SELECT setval('numbers', 1)"
@@ -81,18 +90,17 @@ fn play(session: Session, observer: &mut Session, owner: u32, steps: &[Step]) ->
         let exchanges = client.receive(step, || Phase::Before);
         let seen = observer.simple(&select_rows("items", owner)).and_then(|answer| answer.ok());
         let seen = seen.context("the second connection cannot read")?;
-        let Session { notified, reported, .. } = &client.session;
         record.observations.push(Observation {
             exchanges: exchanges.len(),
             ids: rows_of(&seen).into_iter().map(|(_, id)| id).collect(),
-            reports: format!("{notified:?}, {:?}", reported.get("application_name")),
+            reports: client.reports(),
         });
         record.exchanges.extend(exchanges);
         if !client.is_connected() {
             break;
         }
     }
-    excuses::mask(&mut record.exchanges);
+    excuses::mask(&mut record.exchanges, rig.pool_mode);
     Ok(record)
 }
 

@@ -8,6 +8,9 @@ use crate::wire::{Answer, Said, Session, is_timeout};
 const TAGS: [char; 17] =
     ['1', '2', '3', 'C', 'D', 'E', 'G', 'H', 'I', 'N', 'T', 'Z', 'c', 'd', 'n', 's', 't'];
 
+/// The settings that a server reports, and that a login or a statement may change.
+const REPORTED: [&str; 4] = ["application_name", "DateStyle", "search_path", "TimeZone"];
+
 /// The first version of PostgreSQL that needs [`Client::adapt`].
 const PIPELINE_BLOCKS_SINCE: u32 = 18;
 
@@ -29,6 +32,12 @@ impl Client {
 
     pub(super) fn is_connected(&self) -> bool {
         self.broken.is_none()
+    }
+
+    /// The notifications and the reported settings that it has received.
+    pub(super) fn reports(&self) -> String {
+        let Session { notified, reported, .. } = &self.session;
+        format!("{notified:?}, {:?}", REPORTED.map(|name| reported.get(name)))
     }
 
     /// The step as this server can take it. PostgreSQL 18 needs a Sync between an Execute and a

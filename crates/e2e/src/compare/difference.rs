@@ -1,5 +1,7 @@
 //! Compares the records of one sequence on PostgreSQL and through a gateway. Pure.
 
+use std::fmt::Display;
+
 use super::transcript::Exchange;
 use super::violation::{Failure, Kind, Violation};
 
@@ -21,31 +23,20 @@ pub(super) struct Observation {
     pub(super) reports: String,
 }
 
-/// The first difference. Different rows take precedence, because they are worse.
+/// Lists all steps, if one of them differs.
 pub(super) fn difference(plain: &Record, gateway: &Record) -> Option<Failure> {
     let mut listing = Listing::default();
     for ((expected, wanted), (got, seen)) in plain.steps().zip(gateway.steps()) {
         for (expected, got) in expected.iter().zip(got) {
-            let subject = expected.message.to_string();
-            if expected == got {
-                listing.text += &format!("  {subject}  ->  {got}\n");
-            } else {
-                listing.differ(Kind::DifferentAnswer, &subject, expected, got);
-            }
+            listing.exchange(Kind::DifferentAnswer, expected, got);
         }
-        if wanted.reports != seen.reports {
-            let subject = "notifications and reported settings";
-            listing.differ(Kind::DifferentAnswer, subject, &wanted.reports, &seen.reports);
-        }
-        if wanted.ids != seen.ids {
-            let [wanted, seen] = [wanted, seen].map(|it| format!("{:?}", it.ids));
-            listing.differ(Kind::DifferentRows, "a second connection sees", &wanted, &seen);
-        }
+        let subject = "notifications and reported settings";
+        listing.compare(Kind::DifferentAnswer, subject, &wanted.reports, &seen.reports);
+        let [wanted, seen] = [wanted, seen].map(|it| format!("{:?}", it.ids));
+        listing.compare(Kind::DifferentRows, "a second connection sees", &wanted, &seen);
         listing.text += "  --\n";
     }
-    let violation =
-        listing.violations.into_iter().min_by_key(|it| it.kind != Kind::DifferentRows)?;
-    Some(Failure { violation, listing: listing.text })
+    listing.failure()
 }
 
 impl Record {
@@ -56,15 +47,39 @@ impl Record {
     }
 }
 
+/// The text of a failure, with both sides of each difference.
 #[derive(Default)]
-struct Listing {
-    text: String,
+pub(super) struct Listing {
+    pub(super) text: String,
     violations: Vec<Violation>,
 }
 
 impl Listing {
-    fn differ<T: std::fmt::Display>(&mut self, kind: Kind, subject: &str, plain: &T, gateway: &T) {
-        self.text += &format!("! {subject}\n    PostgreSQL: {plain}\n    gateway:    {gateway}\n");
-        self.violations.push(Violation { kind, detail: format!("{gateway} instead of {plain}") });
+    /// Lists a message, also if its answers agree.
+    pub(super) fn exchange(&mut self, kind: Kind, plain: &Exchange, gateway: &Exchange) {
+        if plain == gateway {
+            self.text += &format!("  {}  ->  {gateway}\n", plain.message);
+        }
+        self.compare(kind, &plain.message.to_string(), plain, gateway);
+    }
+
+    pub(super) fn compare<T>(&mut self, kind: Kind, subject: &str, plain: &T, gateway: &T)
+    where
+        T: Display + PartialEq,
+    {
+        if plain != gateway {
+            self.text +=
+                &format!("! {subject}\n    PostgreSQL: {plain}\n    gateway:    {gateway}\n");
+            let detail = format!("{gateway} instead of {plain}");
+            self.violations.push(Violation { kind, detail });
+        }
+    }
+
+    /// The first difference. Different effects take precedence, because they are worse.
+    pub(super) fn failure(self) -> Option<Failure> {
+        let is_effect =
+            |it: &Violation| matches!(it.kind, Kind::DifferentRows | Kind::DifferentRuns);
+        let violation = self.violations.into_iter().min_by_key(|it| !is_effect(it))?;
+        Some(Failure { violation, listing: self.text })
     }
 }

@@ -1,5 +1,6 @@
 //! The differences from PostgreSQL that the manual documents. Nothing else is excused. Pure.
 
+use super::PoolMode;
 use super::transcript::{Exchange, executions};
 use crate::wire::Said;
 
@@ -31,15 +32,20 @@ const UNSET_CUSTOM_SETTING: Excuse = Excuse {
     replacement: "<unset>",
 };
 
-const EXCUSES: [Excuse; 3] = [TOKEN, PROCESS_ID, UNSET_CUSTOM_SETTING];
+fn excuses(pool_mode: PoolMode) -> &'static [Excuse] {
+    match pool_mode {
+        PoolMode::Transaction => &[TOKEN, PROCESS_ID, UNSET_CUSTOM_SETTING],
+        PoolMode::Direct => &[PROCESS_ID],
+    }
+}
 
 /// Replaces the values that may differ. Both servers' answers pass through here.
-pub(super) fn mask(exchanges: &mut [Exchange]) {
+pub(super) fn mask(exchanges: &mut [Exchange], pool_mode: PoolMode) {
     let runs = executions(exchanges);
     for (exchange, runs) in exchanges.iter_mut().zip(runs) {
         let results = exchange.answer.0.split_mut(|said| matches!(said, Said::Done(_)));
         for (result, run) in results.zip(runs) {
-            for excuse in EXCUSES.iter().filter(|excuse| run.sql.contains(excuse.statement)) {
+            for excuse in excuses(pool_mode).iter().filter(|it| run.sql.contains(it.statement)) {
                 result.iter_mut().for_each(|said| excuse.apply(said));
             }
         }

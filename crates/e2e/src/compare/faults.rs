@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use anyhow::Result;
 
-use super::judge::{judge, open_after_loss};
+use super::judge::{judge, lost_setting, open_after_loss};
 use super::plan::{Plan, SESSIONS, Script};
 use super::rig::Rig;
 use super::round::{self, History};
@@ -64,6 +64,7 @@ fn failures(rig: &Rig, plan: &Plan, histories: &[History]) -> Vec<(Script, Failu
     for (script, history) in plan.scripts.iter().zip(histories) {
         let mut violations = judge(&history.exchanges, &history.ids, &history.sightings);
         violations.extend(open_after_loss(&history.exchanges).filter(|_| !rig.keeps_connections));
+        violations.extend(lost_setting(&history.exchanges, script.startup.constant));
         for violation in violations {
             let listing = listing(plan, script, history);
             all.push((script.clone(), Failure { violation, listing }));
@@ -82,5 +83,6 @@ fn listing(plan: &Plan, script: &Script, history: &History) -> String {
         None => "during the next messages".to_owned(),
     };
     lines.insert(before, format!("! {place}: {plan}"));
-    format!("through {}:\n{}\n  rows at the end: {ids:?}\n", script.route, lines.join("\n"))
+    let Script { route, startup, .. } = script;
+    format!("through {route}, with {startup}:\n{}\n  rows at the end: {ids:?}\n", lines.join("\n"))
 }

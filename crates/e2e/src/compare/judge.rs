@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::mem::take;
 
 use super::excuses::rows_below_the_floor;
-use super::statements::Effect;
+use super::statements::{CONSTANT_PREFIX, Effect};
 use super::transcript::{Broken, Exchange, Execution, Phase, executions};
 use super::violation::{Kind, Violation};
 use crate::wire::Said;
@@ -70,6 +70,17 @@ pub(super) fn open_after_loss(exchanges: &[Exchange]) -> Option<Violation> {
     })?;
     let detail = format!("{:?} follows the error about lost work", all.next()?);
     Some(Violation { kind: Kind::OpenAfterLoss, detail })
+}
+
+/// Finds an answer that lacks the value which the login gave to a setting that nothing changes.
+pub(super) fn lost_setting(exchanges: &[Exchange], constant: &str) -> Option<Violation> {
+    let rows = exchanges.iter().flat_map(|exchange| exchange.answer.rows());
+    let value = rows
+        .flatten()
+        .flatten()
+        .find(|value| value.strip_prefix(CONSTANT_PREFIX).is_some_and(|value| value != constant))?;
+    let detail = format!("{value} instead of {CONSTANT_PREFIX}{constant}");
+    Some(Violation { kind: Kind::LostSetting, detail })
 }
 
 /// How often a row was sent, and with which outcomes. The remainder was rolled back.

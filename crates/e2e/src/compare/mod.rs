@@ -6,7 +6,7 @@
 //! faults    generator, plan     round          judge
 //! ```
 //!
-//! The modes `reach` and `continuity` have folders of their own.
+//! The modes `effects`, `reach` and `continuity` have folders of their own.
 //!
 //! The seed and a case's number decide its messages and its fault. They do not decide the moment at
 //! which a fault meets a running session, or the state in which earlier cases left the pools.
@@ -22,11 +22,13 @@ mod answers;
 mod client;
 mod continuity;
 mod difference;
+mod effects;
 mod excuses;
 mod faults;
 mod generator;
 mod judge;
 mod plan;
+mod pool_mode;
 mod reach;
 mod rig;
 mod round;
@@ -34,6 +36,7 @@ mod route;
 mod sequence;
 mod shrink;
 mod stall;
+mod startup;
 mod statements;
 #[cfg(test)]
 mod tests;
@@ -44,7 +47,9 @@ mod witness;
 use answers::Observers;
 pub use continuity::DIRECTED_CASES;
 use plan::Plan;
+pub use pool_mode::PoolMode;
 pub use rig::{PATIENCE, Rig};
+use startup::Startup;
 use transcript::{Exchange, Phase};
 pub use violation::{Failure, Kind, Violation};
 
@@ -62,6 +67,8 @@ const FAULT_CODES: [&str; 4] = ["08007", "40001", "57014", "57P01"];
 pub enum Mode {
     /// Without faults, the gateway answers as PostgreSQL does. A case is a sequence.
     Answers,
+    /// Statements run as often, with the same settings and plans. A case has several clients.
+    Effects,
     /// State that code leaves stays with its client. A case has several clients, and DDL.
     Reach,
     /// Under faults, its answers are true. A case is a round of many sessions.
@@ -89,8 +96,8 @@ pub struct Comparison {
     pub kinds: Vec<Kind>,
     /// The mode `reach` skips the cases that have one of these words.
     pub skipped_words: Vec<String>,
-    /// The mode `reach` bypasses the gateways, so any difference is a fault of the comparison.
-    pub is_direct: bool,
+    /// `effects` and `reach` bypass the gateways, so any difference is a fault of the comparison.
+    pub bypasses: bool,
 }
 
 /// The result of a run.
@@ -122,24 +129,28 @@ impl Comparison {
             failures_max: 1,
             kinds: Vec::new(),
             skipped_words: Vec::new(),
-            is_direct: false,
+            bypasses: false,
         }
     }
 
     /// Runs the cases, and prints progress and failures. An error means that it could not go on.
     pub fn run(&self, rig: &mut Rig) -> Result<Report> {
         let mode = format!("{:?}", self.mode).to_lowercase();
-        if self.mode == Mode::Reach {
-            reach::prepare(rig)?;
+        match self.mode {
+            Mode::Effects => effects::prepare(rig)?,
+            Mode::Reach => reach::prepare(rig)?,
+            Mode::Answers | Mode::Faults | Mode::Continuity => {}
         }
+        let pool_mode = if rig.pool_mode == PoolMode::Direct { "--pool-mode direct " } else { "" };
         let begun = Instant::now();
         let mut printed = begun;
         let mut report = Report::default();
         let mut observers = Observers::connect(rig)?;
         for number in self.cases.clone() {
-            let replay = format!("--mode {mode} --seed {} --case {number}", self.seed);
+            let replay = format!("{pool_mode}--mode {mode} --seed {} --case {number}", self.seed);
             let failures = match self.mode {
                 Mode::Answers => self.sequence(rig, &mut observers, number, &mut report),
+                Mode::Effects => self.effects(rig, number, &mut report),
                 Mode::Reach => self.reach(rig, number, &mut report),
                 Mode::Faults => self.round(rig, number, &mut report),
                 Mode::Continuity => continuity::compare(rig, number, &mut report).map(|mut all| {
@@ -173,16 +184,31 @@ impl Comparison {
         number: u64,
         report: &mut Report,
     ) -> Result<Vec<Failure>> {
-        let steps = generator::sequence(&mut generator::random_of(self.seed, number), &[], None);
-        report.messages += route::Route::ALL.len() * steps.concat().len();
-        let mut result = answers::compare(self, rig, observers, &steps);
+        let random = &mut generator::random_of(self.seed, number);
+        let steps = generator::sequence(random, &[], None);
+        let startup = Startup::new(random);
+        report.messages += rig.pool_mode.routes().len() * steps.concat().len();
+        let mut result = answers::compare(self, rig, observers, &startup, &steps);
         for _ in 1..ATTEMPTS {
             if matches!(result, Ok(None)) || !rig.follow_writer()? {
                 break;
             }
             eprintln!("an unplanned election disturbed case {number}, which runs again");
             *observers = Observers::connect(rig)?;
-            result = answers::compare(self, rig, observers, &steps);
+            result = answers::compare(self, rig, observers, &startup, &steps);
+        }
+        result.map(Vec::from_iter)
+    }
+
+    /// Like a sequence, such a case runs again after an election.
+    fn effects(&self, rig: &mut Rig, number: u64, report: &mut Report) -> Result<Vec<Failure>> {
+        let mut result = effects::compare(self, rig, number, report);
+        for _ in 1..ATTEMPTS {
+            if matches!(result, Ok(None)) || !rig.follow_writer()? {
+                break;
+            }
+            eprintln!("an unplanned election disturbed case {number}, which runs again");
+            result = effects::compare(self, rig, number, report);
         }
         result.map(Vec::from_iter)
     }
@@ -203,7 +229,7 @@ impl Comparison {
 
     /// A violation counts even after an unplanned election. Only a round without a verdict runs again.
     fn round(&self, rig: &mut Rig, number: u64, report: &mut Report) -> Result<Vec<Failure>> {
-        let plan = Plan::new(self.seed, number);
+        let plan = Plan::new(self.seed, number, rig.pool_mode);
         match faults::compare(self, rig, &plan, report) {
             Err(error) if !plan.fault.causes_election() && rig.follow_writer()? => {
                 eprintln!("an unplanned election ended case {number}, which runs again: {error:#}");

@@ -3,11 +3,13 @@
 use std::fmt;
 use std::time::Duration;
 
+use super::PoolMode;
 use super::generator::{random_of, sequence};
 use super::route::Route;
-use super::sequence::Step;
+use super::sequence::{Message, Step};
 use super::shrink::smaller_sequences;
-use super::statements::{CALL, INSERT, LOWERING, NEXTVAL, SLOW, STABLE_WRITE, WRITES};
+use super::startup::Startup;
+use super::statements::{CALL, Effect, INSERT, LOWERING, NEXTVAL, SLOW, STABLE_WRITE, WRITES};
 use crate::random::Random;
 
 /// Sessions in a round. Half of them use each gateway, and must fit its pool of 20 connections.
@@ -82,6 +84,7 @@ pub(super) struct Plan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Script {
     pub(super) route: Route,
+    pub(super) startup: Startup,
     /// The steps before the stall and the fault.
     pub(super) before: Vec<Step>,
     pub(super) after: Vec<Step>,
@@ -92,22 +95,30 @@ pub(super) struct Script {
 
 impl Plan {
     /// The plan of a round. Numbers begin at 1.
-    pub(super) fn new(seed: u64, number: u64) -> Self {
+    pub(super) fn new(seed: u64, number: u64, pool_mode: PoolMode) -> Self {
         let random = &mut random_of(seed, number);
         let elections = number / ROUNDS_PER_ELECTION;
         let (fault, stalls) = match (number % ROUNDS_PER_ELECTION) as usize {
             0 => ELECTIONS[seed.wrapping_add(elections) as usize % ELECTIONS.len()],
             turn => CHEAP[(turn - 1) % CHEAP.len()],
         };
-        let routes = Route::ALL.into_iter().cycle().take(SESSIONS);
-        Self {
+        let routes = pool_mode.routes().iter().copied().cycle().take(SESSIONS);
+        let mut plan = Self {
             fault,
             stalls,
             // Each cheap fault has both values in turn.
             hides_warnings: (seed ^ number ^ elections).is_multiple_of(2),
             delay: Duration::from_micros(random.between(0, DELAY_MICROS_MAX)),
             scripts: routes.map(|route| Script::new(random, route, fault, stalls)).collect(),
+        };
+        let startups = Startup::choices(random);
+        for script in &mut plan.scripts {
+            script.startup = random.pick(&startups).clone();
+            if pool_mode == PoolMode::Direct {
+                script.expect_only_what_postgresql_does();
+            }
         }
+        plan
     }
 
     /// The sessions' startup options.
@@ -132,6 +143,7 @@ impl fmt::Display for Plan {
 
 impl Script {
     fn new(random: &mut Random, route: Route, fault: Fault, stalls: bool) -> Self {
+        let startup = Startup::default();
         let extra = match fault {
             // Only within a procedure does the timeout still run during a commit.
             Fault::StatementTimeout => &[CALL],
@@ -144,14 +156,28 @@ impl Script {
         if random.chance(200) {
             let first = *random.pick(&[STABLE_WRITE, STABLE_WRITE, INSERT, CALL]);
             let after = sequence(random, extra, Some(first));
-            return Self { route, before: Vec::new(), after, pause: None };
+            return Self { route, startup, before: Vec::new(), after, pause: None };
         }
         let mut before = sequence(random, extra, None);
         let after = before.split_off(random.below(before.len()));
         // A stall stops a session at its next commit anyway, and a cancel needs a running statement.
         let pauses = random.chance(if stalls || fault.cancels() { 150 } else { 600 });
         let pause = pauses.then(|| random.below(after[0].len() + 1));
-        Self { route, before, after, pause }
+        Self { route, startup, before, after, pause }
+    }
+
+    /// PostgreSQL itself waits for no standby if a client lowers `synchronous_commit`, or takes a
+    /// value of a sequence that another has logged. Only a gateway's own statements can change that.
+    fn expect_only_what_postgresql_does(&mut self) {
+        let messages = self.before.iter_mut().chain(&mut self.after).flatten();
+        for statement in messages.flat_map(Message::statements_mut) {
+            if LOWERING.iter().any(|(sql, _)| statement.sql == *sql) {
+                statement.sql = "SET synchronous_commit = on".to_owned();
+            }
+            if statement.effect == Effect::Nextval {
+                statement.effect = Effect::Nothing;
+            }
+        }
     }
 
     pub(super) fn smaller(&self) -> Vec<Self> {
@@ -166,15 +192,19 @@ impl Script {
 mod tests {
     use super::*;
 
+    fn plan(seed: u64, number: u64) -> Plan {
+        Plan::new(seed, number, PoolMode::Transaction)
+    }
+
     #[test]
     fn the_seed_decides_a_round() {
-        assert_eq!(Plan::new(1, 5), Plan::new(1, 5));
-        assert_ne!(Plan::new(1, 5), Plan::new(2, 5));
+        assert_eq!(plan(1, 5), plan(1, 5));
+        assert_ne!(plan(1, 5), plan(2, 5));
     }
 
     #[test]
     fn the_first_rounds_have_every_fault() {
-        let plans = (1..=3 * ROUNDS_PER_ELECTION).map(|number| Plan::new(1, number));
+        let plans = (1..=3 * ROUNDS_PER_ELECTION).map(|number| plan(1, number));
         let faults: Vec<_> = plans.map(|plan| (plan.fault, plan.stalls)).collect();
         assert!(CHEAP.iter().chain(&ELECTIONS).all(|fault| faults.contains(fault)));
     }

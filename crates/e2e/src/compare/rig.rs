@@ -1,16 +1,19 @@
 //! The servers of a comparison, and connections to them.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use super::PoolMode;
 use super::route::Route;
+use super::startup::Startup;
 use crate::binary::Binary;
 use crate::plain_server::PlainServer;
 use crate::wire::{Answer, Session};
 use crate::workload::Login;
-use crate::{Cluster, limits};
+use crate::{Cluster, limits, local};
 
 /// How long a client waits before an answer counts as missing. Far longer than any fault lasts.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -21,6 +24,8 @@ pub(super) const APP: &str = "app";
 pub(super) const ADMIN: &str = "postgres";
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
+/// `initdb` takes these from its environment, so the plain server copies them from the cluster.
+const HOST_SETTINGS: [&str; 2] = ["TimeZone", "DateStyle"];
 
 /// A cluster of three nodes and a plain server, with the same schema.
 pub struct Rig {
@@ -32,7 +37,10 @@ pub struct Rig {
     owners: u32,
     /// Whether the servers have the database of the mode `reach`.
     pub(super) is_lived_in: bool,
+    /// The same for the mode `effects`.
+    pub(super) has_effects: bool,
     pub(super) keeps_connections: bool,
+    pub(super) pool_mode: PoolMode,
     /// How long a client waits for an answer.
     pub patience: Duration,
 }
@@ -49,9 +57,13 @@ impl Rig {
             }
         }
         let cluster = builder.start()?;
-        let settings = ["fsync=off", "lc_messages=C", "quorate.token=none"].map(str::to_owned);
-        let plain = PlainServer::start(postgres, &cluster.dir().join("plain"), &[], &settings)?;
         let writer = cluster.wait_writer()?;
+        let mut settings = vec!["fsync=off".to_owned(), "lc_messages=C".to_owned()];
+        for name in HOST_SETTINGS {
+            let value = local::one(&cluster.node(&writer)?.socket_dir(), &format!("SHOW {name}"))?;
+            settings.push(format!("{name}={value}"));
+        }
+        let plain = PlainServer::start(postgres, &cluster.dir().join("plain"), &[], &settings)?;
         let term = cluster.term();
         let rig = Self {
             plain,
@@ -60,16 +72,39 @@ impl Rig {
             term,
             owners: 0,
             is_lived_in: false,
+            has_effects: false,
             keeps_connections: false,
+            pool_mode: PoolMode::Transaction,
             patience: PATIENCE,
         };
         let password = &rig.cluster.login().password;
         let schema = include_str!("schema.sql");
         let schema = format!("CREATE ROLE {APP} LOGIN PASSWORD '{password}'; {schema}");
-        for mut session in [rig.plain(ADMIN)?, rig.gateway(ADMIN, Route::SHORTEST, "")?] {
+        for mut session in [rig.plain(ADMIN)?, rig.gateway(ADMIN, Route::SHORTEST)?] {
             session.simple(&schema)?.ok().context("cannot create the schema")?;
         }
+        rig.plain.sql(&[&format!("ALTER ROLE {APP} SET quorate.token = none")])?;
         Ok(rig)
+    }
+
+    /// Changes a setting of the cluster, as `quorate config set` does.
+    pub fn set(&self, name: &str, value: &str) -> Result<()> {
+        self.cluster.command_until_done(&self.writer, &["config", "set", name, value]).map(drop)
+    }
+
+    /// From now on, all pools have the mode `direct`.
+    pub fn use_direct_mode(&mut self) -> Result<()> {
+        self.pool_mode = PoolMode::Direct;
+        self.set("gateway.pool.mode", "direct")?;
+        self.plain.sql(&[&format!("ALTER ROLE {APP} RESET quorate.token")])?;
+        for node in NODES {
+            let has_no_token = || {
+                let mut session = self.gateway_of(node, APP).ok()?;
+                session.simple("SHOW quorate.token").ok()?.error().map(drop)
+            };
+            self.cluster.wait_until(limits::RECOVER, "a gateway has the new mode", has_no_token)?;
+        }
+        Ok(())
     }
 
     /// From now on, lost work gets an error, and its connection may stay open.
@@ -80,11 +115,9 @@ impl Rig {
 
     /// How many transactions of sequences the replicas have answered.
     pub fn replica_reads(&self) -> Result<u64> {
-        let console = Login { database: "quorate".to_owned(), ..self.login(ADMIN) };
         let mut total = 0;
         for node in self.cluster.nodes() {
-            for row in Session::open(node.gateway(), &console)?.simple("SHOW LATENCY")?.ok()?.rows()
-            {
+            for row in self.console(node.gateway())?.simple("SHOW LATENCY")?.ok()?.rows() {
                 let row: Vec<_> = row.iter().flatten().map(String::as_str).collect();
                 if let [_, APP, "replica", "transaction", count, ..] = row[..] {
                     total += count.parse::<u64>()?;
@@ -98,16 +131,35 @@ impl Rig {
         Session::within(self.plain.socket_dir(), &self.login(user), &[], self.patience)
     }
 
-    /// Logs in through a gateway, with further startup options. Waits until the gateway serves.
-    pub(super) fn gateway(&self, user: &str, route: Route, options: &str) -> Result<Session> {
-        let node = if route.is_on_writer { &self.writer } else { &self.standbys()[0] };
-        self.gateway_of(node, user, &format!("{} {options}", route.options()))
+    /// Logs in on the plain server as the role of sequences.
+    pub(super) fn plain_client(&self, startup: &Startup) -> Result<Session> {
+        let socket = self.plain.socket_dir();
+        Session::within(socket, &self.login(APP), &startup.parameters(), self.patience)
+    }
+
+    /// The same through a gateway.
+    pub(super) fn client(&self, route: Route, startup: &Startup) -> Result<Session> {
+        self.log_in(&self.node_of(route), APP, &startup.with(route.options()))
+    }
+
+    /// Logs in through a gateway, with only the route's parameters.
+    pub(super) fn gateway(&self, user: &str, route: Route) -> Result<Session> {
+        self.log_in(&self.node_of(route), user, &Startup::default().with(route.options()))
     }
 
     /// The same through the gateway of this node.
-    pub(super) fn gateway_of(&self, node: &str, user: &str, options: &str) -> Result<Session> {
+    pub(super) fn gateway_of(&self, node: &str, user: &str) -> Result<Session> {
+        self.log_in(node, user, &Startup::default())
+    }
+
+    pub(super) fn console(&self, gateway: SocketAddr) -> Result<Session> {
+        Session::open(gateway, &Login { database: "quorate".to_owned(), ..self.login(ADMIN) })
+    }
+
+    /// Waits until the gateway serves.
+    fn log_in(&self, node: &str, user: &str, startup: &Startup) -> Result<Session> {
         let address = self.cluster.node(node)?.gateway();
-        let parameters = [("options", options.trim())];
+        let parameters = startup.parameters();
         let open = || Session::within(address, &self.login(user), &parameters, self.patience);
         let session = self.cluster.wait_until(limits::RECOVER, "a login succeeds", || open().ok());
         session.or_else(|waited| open().context(waited))
@@ -117,6 +169,10 @@ impl Rig {
     pub(super) fn direct(&self, node: &str) -> Result<Session> {
         let socket = self.cluster.node(node)?.socket_dir();
         Session::within(&*socket, &self.login(ADMIN), &[], PATIENCE)
+    }
+
+    pub(super) fn node_of(&self, route: Route) -> String {
+        if route.is_on_writer { self.writer.clone() } else { self.standbys().swap_remove(0) }
     }
 
     pub(super) fn standbys(&self) -> Vec<String> {

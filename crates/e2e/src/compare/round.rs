@@ -56,8 +56,7 @@ pub(super) fn play(rig: &mut Rig, plan: &Plan) -> Result<Vec<History>> {
         rig.cluster.wait_writer_after(rig.term)?;
     }
     rig.follow_writer()?;
-    let rows =
-        rig.gateway(ADMIN, Route::SHORTEST, "")?.simple(&select_rows("items", first_owner))?;
+    let rows = rig.gateway(ADMIN, Route::SHORTEST)?.simple(&select_rows("items", first_owner))?;
     let rows = rows_of(&rows.ok().context("cannot read the rows after the fault")?);
     let histories = before.into_iter().zip(after).zip(first_owner..);
     let histories = histories.map(|((before, after), owner)| History {
@@ -86,7 +85,8 @@ impl Round<'_> {
             let sessions =
                 self.plan.scripts.iter().zip(self.first_owner..).map(|(script, owner)| {
                     scope.spawn(move || {
-                        let session = self.rig.gateway(APP, script.route, &self.plan.options())?;
+                        let startup = script.startup.with(&self.plan.options());
+                        let session = self.rig.client(script.route, &startup)?;
                         let mut client = Client::new(session, owner);
                         let exchanges =
                             self.run(&mut client, &script.before, None, || Phase::Before);
@@ -173,7 +173,7 @@ impl Round<'_> {
                 _ => break,
             };
             let id = session.process_id().context("the gateway announced no process ID")?;
-            let mut admin = self.rig.gateway(ADMIN, Route::SHORTEST, "")?;
+            let mut admin = self.rig.gateway(ADMIN, Route::SHORTEST)?;
             let sql = format!("SELECT {function}({id})");
             requests.push(Box::new(move || admin.simple(&sql).map(drop)));
         }

@@ -1,3 +1,7 @@
+-- Logins and statements choose these as their role.
+CREATE ROLE clerk ROLE app;
+CREATE ROLE auditor ROLE app;
+
 -- No unique key, so that a write which ran twice leaves two rows.
 CREATE TABLE items (owner int, id int) WITH (autovacuum_enabled = off);
 CREATE INDEX ON items (owner);
@@ -42,5 +46,5 @@ BEGIN
     RETURN $1;
 END $$;
 
-GRANT ALL ON ALL TABLES IN SCHEMA public TO app;
-GRANT ALL ON numbers TO app;
+GRANT ALL ON ALL TABLES IN SCHEMA public TO app, clerk, auditor;
+GRANT ALL ON numbers TO app, clerk, auditor;

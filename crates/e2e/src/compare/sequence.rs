@@ -70,6 +70,14 @@ impl Message {
         self.ends_with_ready() || *self == Self::Flush
     }
 
+    pub(super) fn statements_mut(&mut self) -> &mut [Statement] {
+        match self {
+            Self::Query(statements) => statements,
+            Self::Parse { statement, .. } => std::slice::from_mut(statement),
+            _ => &mut [],
+        }
+    }
+
     pub(super) fn encode(&self, owner: u32) -> Vec<u8> {
         match self {
             Self::Query(statements) => framed(b'Q', &text(&expand(&joined(statements), owner))),

@@ -137,6 +137,15 @@ const SHOW_SETTINGS: Template = (
     Nothing,
 );
 
+const SHOW_LOGIN: Template =
+    ("SELECT current_user, current_setting('search_path'), current_setting('TimeZone')", Nothing);
+
+/// The beginning of the value of [`SHOW_CONSTANT`].
+pub(super) const CONSTANT_PREFIX: &str = "login:";
+/// Shows a setting that only a login sets.
+const SHOW_CONSTANT: Template =
+    ("SELECT concat('login:', current_setting('app.login', true))", Nothing);
+
 /// Statements about the state of a session. Those of one topic affect each other.
 pub(super) const TOPICS: &[&[Template]] = &[
     &[
@@ -189,6 +198,25 @@ pub(super) const TOPICS: &[&[Template]] = &[
         (":padding COMMIT", Commit),
         ("COPY (SELECT id FROM items WHERE owner = :owner ORDER BY id) TO STDOUT", Nothing),
         ("SELECT id FROM items WHERE owner = :owner ORDER BY id FOR UPDATE", Nothing),
+    ],
+    &[
+        SHOW_LOGIN,
+        SHOW_LOGIN,
+        SHOW_LOGIN,
+        ("SET ROLE auditor", Nothing),
+        ("SET TimeZone = 'Asia/Tokyo'", Nothing),
+        ("RESET ROLE", Nothing),
+        ("RESET TimeZone", Nothing),
+        ("SET search_path TO DEFAULT", Nothing),
+        ("SET SESSION AUTHORIZATION DEFAULT", Nothing),
+    ],
+    &[
+        SHOW_LOGIN,
+        SHOW_CONSTANT,
+        SHOW_CONSTANT,
+        ("RESET ALL", Nothing),
+        ("DISCARD ALL", ImmediateCommit),
+        ("DO $$BEGIN RESET ALL; END$$", Nothing),
     ],
 ];
 

@@ -1,8 +1,9 @@
 //! Verdicts on written transcripts.
 
+use super::PoolMode;
 use super::difference::{Observation, Record, difference};
 use super::excuses::mask;
-use super::judge::{Sighting, judge, open_after_loss};
+use super::judge::{Sighting, judge, lost_setting, open_after_loss};
 use super::sequence::{Message, Statement};
 use super::statements::*;
 use super::transcript::{Broken, Exchange, Phase};
@@ -49,7 +50,7 @@ fn allowed(exchanges: &[Exchange]) -> Vec<usize> {
 fn compared(plain: (Exchange, &[u32]), gateway: (Exchange, &[u32])) -> Option<Kind> {
     let [plain, gateway] = [plain, gateway].map(|(exchange, ids)| {
         let mut exchanges = vec![exchange];
-        mask(&mut exchanges);
+        mask(&mut exchanges, PoolMode::Transaction);
         let observation = Observation { exchanges: 1, ids: ids.to_vec(), reports: String::new() };
         Record { exchanges, observations: vec![observation] }
     });
@@ -88,6 +89,27 @@ fn nothing_may_follow_an_error_about_lost_work() {
         ["57014 I 40001 I", "08007 I", "40001", "57014 E 40001 I"].map(stays_open),
         [true, true, false, false]
     );
+}
+
+#[test]
+fn a_setting_of_the_login_keeps_its_value() {
+    let is_lost = |answer| lost_setting(&[query(&[READ], answer)], "first").is_some();
+    assert_eq!(
+        ["=login:first", "=login:", "=login:second", "=1"].map(is_lost),
+        [false, true, true, false]
+    );
+}
+
+#[test]
+fn the_mode_direct_excuses_only_process_ids() {
+    let is_masked = |sql, answer| {
+        let mut exchanges = [query(&[(sql, Effect::Nothing)], answer)];
+        mask(&mut exchanges, PoolMode::Direct);
+        exchanges != [query(&[(sql, Effect::Nothing)], answer)]
+    };
+    assert!(is_masked("SELECT pg_backend_pid()", "=7 SELECT I"));
+    assert!(!is_masked("SHOW quorate.token", "=7 SHOW I"));
+    assert!(!is_masked("SELECT '' AS custom_setting", "= SELECT I"));
 }
 
 #[test]

@@ -9,6 +9,14 @@ pub enum Kind {
     DifferentAnswer,
     /// A second connection sees other rows than on PostgreSQL.
     DifferentRows,
+    /// A statement ran more or less often than on PostgreSQL.
+    DifferentRuns,
+    /// A statement read another number of pages than on PostgreSQL.
+    DifferentCost,
+    /// A session went on without a setting of its login.
+    LostSetting,
+    /// A statement that its client had cancelled ran on the next writer.
+    RanAfterCancel,
     /// A commit, a write or a return to a savepoint got no error in a lost block.
     LostBlock,
     /// An acknowledged row does not exist.

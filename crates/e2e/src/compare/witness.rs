@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 
+use super::PoolMode;
 use super::judge::Sighting;
 use super::rig::{ADMIN, Rig, rows_of, select_rows};
 use super::route::Route;
@@ -25,10 +26,14 @@ impl Witness {
     /// Readers on all routes, and a retrying client and a listener on both gateways.
     pub(super) fn connect_all(rig: &Rig) -> Result<Vec<Self>> {
         let mut all = Vec::new();
-        for route in Route::ALL {
-            let second = if route.is_fresh { Method::Listen } else { Method::Retry };
-            for method in [Method::Read, second] {
-                let mut session = rig.gateway(ADMIN, route, "")?;
+        for &route in rig.pool_mode.routes() {
+            let methods: &[_] = match rig.pool_mode {
+                PoolMode::Transaction if route.is_fresh => &[Method::Read, Method::Listen],
+                PoolMode::Transaction => &[Method::Read, Method::Retry],
+                PoolMode::Direct => &[Method::Read, Method::Retry, Method::Listen],
+            };
+            for &method in methods {
+                let mut session = rig.gateway(ADMIN, route)?;
                 if method == Method::Listen {
                     session.simple("LISTEN items")?.ok()?;
                 }

@@ -11,6 +11,8 @@ use quorate_e2e::{Scenario, needs, postgres};
 
 /// Sequences without faults. Each runs through all four routes.
 const SEQUENCES: u64 = 50;
+/// Cases with startup parameters, resets, failing statements, cancel requests and skewed data.
+const EFFECTS_CASES: u64 = 30;
 /// Cases with several clients in the lived-in database.
 const REACH_CASES: u64 = 30;
 /// Rounds with faults: each cheap fault, and then a killed server (seed 1) or a switchover (seed 2).
@@ -34,6 +36,39 @@ fn state_that_code_leaves_stays_with_its_client() -> Result<()> {
     let _scenario = Scenario::new("clients of one pool reach code, while DDL changes it");
     let mut rig = Rig::start(Binary::find()?, &postgres::bin_dir()?, None)?;
     passes(&mut rig, Mode::Reach, 1).map(drop)
+}
+
+#[test]
+fn statements_have_the_effects_and_plans_of_postgresql() -> Result<()> {
+    let _scenario = Scenario::new("clients of one pool reset settings, fail, cancel and read");
+    let mut rig = Rig::start(Binary::find()?, &postgres::bin_dir()?, None)?;
+    let report = passes(&mut rig, Mode::Effects, 1)?;
+    ensure!(report.errors.contains_key("57014"), "no statement was cancelled: {report}");
+    Ok(())
+}
+
+#[test]
+fn the_plans_of_reused_unnamed_statements_are_found() -> Result<()> {
+    let _scenario = Scenario::new("the comparison notices what `reuse_unnamed` changes");
+    let mut rig = Rig::start(Binary::find()?, &postgres::bin_dir()?, None)?;
+    rig.set("gateway.pool.reuse_unnamed", "true")?;
+    // A generic plan, and the value of a function that is wrongly declared `IMMUTABLE`.
+    for kind in [Kind::DifferentCost, Kind::DifferentRows] {
+        let report = search(&mut rig, Mode::Effects, kind, 1..=SEARCH_FACTOR * EFFECTS_CASES)?;
+        ensure!(!report.failures.is_empty(), "no {kind:?} with `reuse_unnamed`: {report}");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_mode_direct_differs_only_in_process_ids() -> Result<()> {
+    direct_mode_passes(&[Mode::Answers, Mode::Effects])
+}
+
+#[test]
+#[ignore = "long, 2 min"]
+fn the_mode_direct_gives_true_answers_under_faults() -> Result<()> {
+    direct_mode_passes(&[Mode::Faults, Mode::Continuity])
 }
 
 #[test]
@@ -128,6 +163,13 @@ fn both_modes_pass(postgres: &Path, seed: u64) -> Result<()> {
     Ok(())
 }
 
+fn direct_mode_passes(modes: &[Mode]) -> Result<()> {
+    let _scenario = Scenario::new("each client has a server connection of its own");
+    let mut rig = Rig::start(Binary::find()?, &postgres::bin_dir()?, None)?;
+    rig.use_direct_mode()?;
+    modes.iter().try_for_each(|mode| passes(&mut rig, *mode, 1).map(drop))
+}
+
 fn passes(rig: &mut Rig, mode: Mode, seed: u64) -> Result<Report> {
     let report = Comparison::new(mode, seed, cases(mode)).run(rig)?;
     match report.failures.first() {
@@ -154,20 +196,26 @@ fn finds_in(
     if kind == Kind::LostBlock {
         rig.keep_connections()?;
     }
+    let report = search(&mut rig, mode, kind, cases)?;
+    ensure!(!report.failures.is_empty(), "no {kind:?} without the rule {switch}: {report}");
+    Ok(())
+}
+
+/// Ends at the first violation of this kind.
+fn search(rig: &mut Rig, mode: Mode, kind: Kind, cases: RangeInclusive<u64>) -> Result<Report> {
     let search = Comparison {
         kinds: vec![kind],
         shrink_time: Duration::ZERO,
         cases,
         ..Comparison::new(mode, 1, 1)
     };
-    let report = search.run(&mut rig)?;
-    ensure!(!report.failures.is_empty(), "no {kind:?} without the rule {switch}: {report}");
-    Ok(())
+    search.run(rig)
 }
 
 fn cases(mode: Mode) -> u64 {
     match mode {
         Mode::Answers => SEQUENCES,
+        Mode::Effects => EFFECTS_CASES,
         Mode::Reach => REACH_CASES,
         Mode::Faults => ROUNDS,
         Mode::Continuity => DIRECTED_CASES,

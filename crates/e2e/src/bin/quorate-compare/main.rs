@@ -7,7 +7,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use quorate_e2e::binary::Binary;
-use quorate_e2e::compare::{Comparison, DIRECTED_CASES, Kind, Mode, PATIENCE, Rig, SHRINK_TIME};
+use quorate_e2e::compare::{
+    Comparison, DIRECTED_CASES, Kind, Mode, PATIENCE, PoolMode, Rig, SHRINK_TIME,
+};
 use quorate_e2e::postgres;
 
 mod calm_day;
@@ -36,6 +38,12 @@ struct Options {
     /// Directory of PostgreSQL's programs. `cargo xtask compare` also takes `--postgres MAJOR`.
     #[arg(long, value_name = "DIR")]
     postgres_bin: Option<PathBuf>,
+    /// The mode of the gateways' pools.
+    #[arg(long, value_enum, default_value_t = PoolMode::Transaction)]
+    pool_mode: PoolMode,
+    /// A setting of the cluster, such as `gateway.pool.reuse_unnamed=true`. Can be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
+    set: Vec<(String, String)>,
     /// Set `on_lost_work = "error"`, and leave out the mode `continuity`.
     #[arg(long)]
     keep_connections: bool,
@@ -48,9 +56,9 @@ struct Options {
     /// In the mode `reach`, skip the cases that have one of these words, separated by commas.
     #[arg(long, value_name = "WORDS", value_delimiter = ',')]
     skip: Vec<String>,
-    /// In the mode `reach`, bypass the gateways. That tests the comparison itself.
+    /// In the modes `effects` and `reach`, bypass the gateways. That tests the comparison itself.
     #[arg(long)]
-    direct: bool,
+    bypass: bool,
     /// End a mode after so many violations.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     failures: u16,
@@ -74,7 +82,7 @@ fn main() -> Result<ExitCode> {
     if let Some(Command::CalmDay(options)) = options.command {
         return calm_day::run(options);
     }
-    let all = vec![Mode::Answers, Mode::Reach, Mode::Faults, Mode::Continuity];
+    let all = vec![Mode::Answers, Mode::Effects, Mode::Reach, Mode::Faults, Mode::Continuity];
     let mut modes = options.mode.map_or(all, |mode| vec![mode]);
     modes.retain(|mode| *mode != Mode::Continuity || !options.keep_connections);
     ensure!(!modes.is_empty(), "the mode continuity cannot run with --keep-connections");
@@ -89,10 +97,16 @@ fn main() -> Result<ExitCode> {
     if options.keep_connections {
         rig.keep_connections()?;
     }
+    if options.pool_mode == PoolMode::Direct {
+        rig.use_direct_mode()?;
+    }
+    for (name, value) in &options.set {
+        rig.set(name, value)?;
+    }
     let mut violations = 0;
     for mode in &modes {
         let (last_case, time) = match mode {
-            Mode::Answers | Mode::Reach | Mode::Faults => {
+            Mode::Answers | Mode::Effects | Mode::Reach | Mode::Faults => {
                 (u64::MAX, options.minutes / random_modes as u32)
             }
             Mode::Continuity => (DIRECTED_CASES, Duration::MAX),
@@ -106,12 +120,17 @@ fn main() -> Result<ExitCode> {
             failures_max: options.failures.into(),
             kinds: options.kind.clone(),
             skipped_words: options.skip.clone(),
-            is_direct: options.direct,
+            bypasses: options.bypass,
         };
         violations += comparison.run(&mut rig)?.failures.len();
     }
     println!("seed {seed}: {violations} violations, {} reads on replicas", rig.replica_reads()?);
     Ok(if violations == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn setting(text: &str) -> Result<(String, String)> {
+    let (name, value) = text.split_once('=').context("write NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
 }
 
 fn minutes(text: &str) -> Result<Duration> {

@@ -24,7 +24,7 @@ const CASE: Case =
     Case { fault: Fault::Crash, earlier: "", meanwhile: "", later: "", undo: "", probes: &[] };
 
 /// The manual and the tests name them by their numbers, from 1.
-pub(super) const CASES: [Case; 11] = [
+pub(super) const CASES: [Case; 12] = [
     Case {
         earlier: HIDDEN_CODE,
         meanwhile: CHANGE,
@@ -56,6 +56,11 @@ pub(super) const CASES: [Case; 11] = [
     Case {
         fault: Fault::KilledProcess,
         probes: &[single(WAITING_READ).only(&[Form::Simple]).must(Expect::End)],
+        ..CASE
+    },
+    Case {
+        fault: Fault::CrashAfterCancel,
+        probes: &[single(WAITING_WRITE).must(Expect::Fail)],
         ..CASE
     },
 ];

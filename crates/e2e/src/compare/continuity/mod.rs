@@ -3,13 +3,13 @@
 
 use anyhow::{Context, Result};
 
-use super::Report;
 use super::client::Client;
 use super::judge::judge;
 use super::rig::{ADMIN, APP, Rig, rows_of, select_rows};
 use super::sequence::Step;
 use super::transcript::{Exchange, Phase};
 use super::violation::{Failure, Violation};
+use super::{PoolMode, Report};
 use crate::wire::{Answer, Said, Session};
 
 mod cases;
@@ -18,7 +18,7 @@ mod strike;
 mod verdict;
 
 use cases::{CASES, Case, READ};
-use probe::{Form, Probe};
+use probe::{Expect, Form, Probe};
 
 /// The number of directed cases.
 pub const DIRECTED_CASES: u64 = CASES.len() as u64;
@@ -40,7 +40,15 @@ pub(super) fn compare(rig: &mut Rig, number: u64, report: &mut Report) -> Result
         player.exchanges.iter().for_each(|exchange| report.count(exchange));
         let ids: Vec<_> = rows.iter().filter(|row| row.0 == owner).map(|row| row.1).collect();
         let has_ended = !player.client.is_connected();
-        let kind = verdict::verdict(&plain, &player.since_fault(), has_ended, player.probe.expect);
+        let kind = match (player.probe.expect, rig.pool_mode) {
+            (Expect::Fail, _) => verdict::after_cancel(&player.since_fault(), &ids),
+            (expect, PoolMode::Transaction) => {
+                verdict::verdict(&plain, &player.since_fault(), has_ended, expect)
+            }
+            (_, PoolMode::Direct) => {
+                verdict::verdict(&plain, &player.since_fault(), has_ended, Expect::End)
+            }
+        };
         let detail = shortened(&format!("without the fault, it gets {}", Answer(plain)));
         let mut violations = judge(&player.exchanges, &ids, &[]);
         violations.extend(kind.map(|kind| Violation { kind, detail }));
@@ -50,7 +58,7 @@ pub(super) fn compare(rig: &mut Rig, number: u64, report: &mut Report) -> Result
     }
     drop(players);
     case.fault.mend(rig)?;
-    for mut admin in [rig.plain(ADMIN)?, rig.gateway_of(&rig.writer, ADMIN, "")?] {
+    for mut admin in [rig.plain(ADMIN)?, rig.gateway_of(&rig.writer, ADMIN)?] {
         admin.simple(&format!("UPDATE stock SET n = 1; {}", case.undo))?.ok()?;
     }
     Ok(failures)
@@ -76,9 +84,9 @@ type Rows = Vec<(u32, u32)>;
 
 fn under_fault(rig: &mut Rig, case: &Case, first_owner: u32) -> Result<(Vec<Player>, Rows)> {
     let standbys = rig.standbys();
-    let open = |form: Form| rig.gateway_of(&standbys[form as usize], APP, "");
+    let open = |form: Form| rig.gateway_of(&standbys[form as usize], APP);
     case.fault.prepare(rig)?;
-    let mut other = rig.gateway_of(&rig.writer, ADMIN, "")?;
+    let mut other = rig.gateway_of(&rig.writer, ADMIN)?;
     other.simple(case.earlier)?.ok()?;
     warm_up(case, open)?;
     let mut players = connect(case, first_owner, open)?;
@@ -86,10 +94,11 @@ fn under_fault(rig: &mut Rig, case: &Case, first_owner: u32) -> Result<(Vec<Play
     other.simple(case.meanwhile)?.ok()?;
     let locker = case.fault.arm(rig)?;
     players.iter_mut().for_each(Player::send_awaited);
-    let awaited = players.iter().filter(|player| player.probe.awaited.is_some()).count();
-    case.fault.strike(rig, locker, first_owner, awaited)?;
+    let awaiting = players.iter().filter(|player| player.probe.awaited.is_some());
+    let awaiting: Vec<_> = awaiting.map(|player| &player.client.session).collect();
+    case.fault.strike(rig, locker, first_owner, &awaiting)?;
     players.iter_mut().for_each(|player| player.receive(Phase::After));
-    let mut other = rig.gateway_of(&standbys[1], ADMIN, "")?;
+    let mut other = rig.gateway_of(&standbys[1], ADMIN)?;
     other.simple(case.later)?.ok()?;
     case.fault.release(rig)?;
     players.iter_mut().for_each(|player| player.run(player.probe.after, Phase::After));

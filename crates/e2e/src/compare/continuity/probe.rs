@@ -25,6 +25,8 @@ pub(super) enum Expect {
     /// For harm that the session itself could not see.
     End,
     Either,
+    /// Its awaited request gets an error or no answer, and leaves no row.
+    Fail,
 }
 
 /// A protocol.

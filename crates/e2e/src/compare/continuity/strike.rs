@@ -28,6 +28,8 @@ pub(super) enum Fault {
     Crash,
     /// The same while the first standby's gateway is frozen, so that other clients come first.
     LateGateway,
+    /// The same after the clients have cancelled their requests, whose processes are frozen.
+    CrashAfterCancel,
     /// The process of the awaited request is killed, as for lack of memory.
     KilledProcess,
     /// An operator ends the sessions' processes, and the writer stays.
@@ -57,7 +59,11 @@ impl Fault {
         match self {
             Self::LostWal => hold(rig, "wal", Mode::CUT)?,
             Self::LostFeedback => hold(rig, "wal", Mode { there: Flow::Hold, ..Mode::UP })?,
-            Self::Crash | Self::KilledProcess | Self::HostLoss | Self::LostAnswers => {
+            Self::Crash
+            | Self::CrashAfterCancel
+            | Self::KilledProcess
+            | Self::HostLoss
+            | Self::LostAnswers => {
                 locker.simple("BEGIN; LOCK barrier")?.ok()?;
             }
             Self::LateGateway | Self::Termination | Self::LostCommits => {}
@@ -65,14 +71,15 @@ impl Fault {
         Ok(locker)
     }
 
-    /// Strikes once so many requests have arrived, and returns when a writer serves again.
+    /// Strikes once these sessions' requests have arrived, and returns when a writer serves again.
     pub(super) fn strike(
         self,
         rig: &mut Rig,
         mut locker: Session,
         first_owner: u32,
-        awaited: usize,
+        awaiting: &[&Session],
     ) -> Result<()> {
+        let awaited = awaiting.len();
         let mut writer = rig.direct(&rig.writer)?;
         let sessions = format!("FROM pg_stat_activity WHERE usename = '{APP}'");
         let waiting = format!("{sessions} AND wait_event IN ('relation', 'SyncRep')");
@@ -99,6 +106,11 @@ impl Fault {
             Self::LateGateway => {
                 rig.cluster.signal_quorate(&rig.standbys()[0], Signal::STOP)?;
                 rig.cluster.kill_postmaster(&rig.writer)?;
+            }
+            Self::CrashAfterCancel => {
+                let rows = writer.simple(&format!("SELECT pid {waiting}"))?.ok()?.rows().concat();
+                let pids = rows.iter().flatten().filter_map(|pid| Pid::from_raw(pid.parse().ok()?));
+                cancel_and_crash(rig, &pids.collect::<Vec<_>>(), awaiting)?;
             }
             Self::Crash => rig.cluster.kill_postmaster(&rig.writer)?,
             Self::HostLoss
@@ -129,6 +141,16 @@ impl Fault {
         }
         Ok(())
     }
+}
+
+/// The processes cannot report the cancel, so only the gateway knows of it.
+fn cancel_and_crash(rig: &Rig, processes: &[Pid], sessions: &[&Session]) -> Result<()> {
+    process::signal_all(processes, Signal::STOP);
+    let cancelled = sessions.iter().try_for_each(|session| session.canceller()());
+    sleep(SETTLE);
+    let killed = rig.cluster.kill_postmaster(&rig.writer);
+    process::signal_all(processes, Signal::KILL);
+    cancelled.and(killed)
 }
 
 /// Sets the mode of one kind of stream that the standbys open to the writer.

@@ -4,6 +4,9 @@ use super::probe::Expect;
 use crate::compare::violation::Kind;
 use crate::wire::Said;
 
+/// After another process has crashed, PostgreSQL ends a connection with a warning.
+const CRASH_WARNING: &str = "terminating connection";
+
 /// Compares a session's answers since the fault with those of a plain server without a fault.
 pub(super) fn verdict(
     plain: &[Said],
@@ -13,14 +16,26 @@ pub(super) fn verdict(
 ) -> Option<Kind> {
     let is_same = match got {
         _ if !has_ended => got == plain,
+        [answered @ .., Said::Notice(text)]
+        | [answered @ .., Said::Notice(text), Said::Failed { .. }]
+            if text.starts_with(CRASH_WARNING) =>
+        {
+            plain.starts_with(answered)
+        }
         [answered @ .., Said::Failed { .. }] | answered => plain.starts_with(answered),
     };
     match expect {
         _ if !is_same => Some(Kind::NoticedLoss),
         Expect::GoOn if has_ended => Some(Kind::NeedlessError),
         Expect::End if !has_ended => Some(Kind::OpenAfterLoss),
-        Expect::GoOn | Expect::End | Expect::Either => None,
+        Expect::GoOn | Expect::End | Expect::Either | Expect::Fail => None,
     }
+}
+
+/// Judges a session whose only write was cancelled before it could commit.
+pub(super) fn after_cancel(got: &[Said], ids: &[u32]) -> Option<Kind> {
+    let first = got.iter().find(|said| matches!(said, Said::Done(_) | Said::Failed { .. }));
+    (matches!(first, Some(Said::Done(_))) || !ids.is_empty()).then_some(Kind::RanAfterCancel)
 }
 
 #[cfg(test)]

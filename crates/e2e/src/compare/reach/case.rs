@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::states::{Body, STATES, State, harmless_hook};
 use super::ways::{WAYS, Way};
+use crate::compare::PoolMode;
 use crate::compare::route::Route;
 use crate::compare::sequence::{Message, Statement, Step};
 use crate::compare::shrink::smaller_sequences;
@@ -67,8 +68,8 @@ pub(super) enum Via {
 }
 
 impl Case {
-    pub(super) fn new(random: &mut Random) -> Self {
-        let route = *random.pick(&Route::ALL);
+    pub(super) fn new(random: &mut Random, pool_mode: PoolMode) -> Self {
+        let route = *random.pick(pool_mode.routes());
         // With few of each, one statement's inspection seldom covers for another's.
         let ways = (0..random.between(1, 2)).map(|_| random.pick(WAYS)).collect();
         let states = (0..random.between(1, 2)).map(|_| random.pick(STATES)).collect();
@@ -84,7 +85,24 @@ impl Case {
                 author.scene();
             }
         }
+        author.case.expand_unset(pool_mode);
         author.case
+    }
+
+    /// On a shared connection, a custom setting that a client never set may be empty instead of
+    /// unknown. `:unset` is the value that counts as unknown.
+    fn expand_unset(&mut self, pool_mode: PoolMode) {
+        let value = match pool_mode {
+            PoolMode::Transaction => "''",
+            PoolMode::Direct => "NULL",
+        };
+        for turn in &mut self.turns {
+            if let Turn::Send(_, step) | Turn::Replace(_, step) = turn {
+                for statement in step.iter_mut().flat_map(Message::statements_mut) {
+                    statement.sql = statement.sql.replace(":unset", value);
+                }
+            }
+        }
     }
 
     /// The case without some turns, the longest runs first, and then without a part of one.

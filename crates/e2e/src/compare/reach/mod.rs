@@ -40,14 +40,14 @@ pub(super) fn compare(
     number: u64,
     report: &mut Report,
 ) -> Result<Option<Failure>> {
-    let mut case = Case::new(&mut random_of(comparison.seed, number));
+    let mut case = Case::new(&mut random_of(comparison.seed, number), rig.pool_mode);
     if comparison.skipped_words.iter().any(|word| case.mentions(word)) {
         report.skipped += 1;
         return Ok(None);
     }
     let plain = Stage::plain(rig);
     let tested =
-        if comparison.is_direct { Stage::writer(rig)? } else { Stage::gateway(rig, &case)? };
+        if comparison.bypasses { Stage::writer(rig)? } else { Stage::gateway(rig, &case)? };
     let expected = plain.play(&case, &[])?;
     for exchange in expected.iter().flatten() {
         // The table of a `SECURITY DEFINER` function belongs to that function's owner.
@@ -81,7 +81,7 @@ pub(super) fn compare(
 /// Undoes the DDL of a case that lost its writer.
 pub(super) fn restore(comparison: &Comparison, rig: &Rig, number: u64) -> Result<()> {
     let writer = Stage::writer(rig)?;
-    let case = Case::new(&mut random_of(comparison.seed, number));
+    let case = Case::new(&mut random_of(comparison.seed, number), rig.pool_mode);
     case.ways.iter().try_for_each(|way| writer.restore(way))
 }
 

@@ -96,9 +96,8 @@ impl<'a> Stage<'a> {
 
     /// Closes the gateway's server connections, with any state that earlier cases have leaked.
     pub(super) fn empty_pools(&self) -> Result<()> {
-        let Some([own, _]) = &self.gateways else { return Ok(()) };
-        let console = Login { database: "quorate".to_owned(), ..self.login(ADMIN) };
-        let mut console = Session::open(own.clone(), &console)?;
+        let Some([Address::Tcp(own), _]) = self.gateways else { return Ok(()) };
+        let mut console = self.rig.console(own)?;
         console.simple(&format!("RECONNECT {DATABASE}"))?.ok().map(drop)
     }
 

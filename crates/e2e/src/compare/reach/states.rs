@@ -8,9 +8,8 @@ pub(super) struct State {
     pub(super) undo: &'static str,
 }
 
-/// A custom setting that a client never set may be empty instead of unknown.
 const SETTINGS: &str = "SELECT current_setting('lock_timeout') AS lock_timeout, \
-                        nullif(current_setting('app.tenant', true), '') AS tenant";
+                        nullif(current_setting('app.tenant', true), :unset) AS tenant";
 const DOCUMENTS: &str = "SELECT min(id) FROM shop.documents";
 const LOCKS: &str =
     "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()";
@@ -36,7 +35,7 @@ pub(super) const STATES: &[State] = &[
     // No other code names this setting, and PostgreSQL does not list it.
     state(
         "SELECT set_config('hook.mark', 'left', false)",
-        "SELECT nullif(current_setting('hook.mark', true), '') AS mark",
+        "SELECT nullif(current_setting('hook.mark', true), :unset) AS mark",
         "RESET ALL",
     ),
     state("SET synchronous_commit = off", SETTINGS, "RESET synchronous_commit"),

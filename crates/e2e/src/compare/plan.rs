@@ -6,10 +6,12 @@ use std::time::Duration;
 use super::PoolMode;
 use super::generator::{random_of, sequence};
 use super::route::Route;
-use super::sequence::{Message, Step};
+use super::sequence::{Message, Statement, Step};
 use super::shrink::smaller_sequences;
 use super::startup::Startup;
-use super::statements::{CALL, Effect, INSERT, LOWERING, NEXTVAL, SLOW, STABLE_WRITE, WRITES};
+use super::statements::{
+    CALL, Effect, INSERT, LOGIN_CHECK, LOWERING, NEXTVAL, SLOW, STABLE_WRITE, WRITES,
+};
 use crate::random::Random;
 
 /// Sessions in a round. Half of them use each gateway, and must fit its pool of 20 connections.
@@ -114,6 +116,10 @@ impl Plan {
         let startups = Startup::choices(random);
         for script in &mut plan.scripts {
             script.startup = random.pick(&startups).clone();
+            if random.chance(300) {
+                let check = LOGIN_CHECK.iter().map(|template| Statement::new(*template, None));
+                script.after.push(vec![Message::Query(check.collect())]);
+            }
             if pool_mode == PoolMode::Direct {
                 script.expect_only_what_postgresql_does();
             }

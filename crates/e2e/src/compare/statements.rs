@@ -146,6 +146,9 @@ pub(super) const CONSTANT_PREFIX: &str = "login:";
 const SHOW_CONSTANT: Template =
     ("SELECT concat('login:', current_setting('app.login', true))", Nothing);
 
+/// Asks whether a session still has its login's settings, and returns to them.
+pub(super) const LOGIN_CHECK: &[Template] = &[SHOW_CONSTANT, ("RESET ALL", Nothing), SHOW_CONSTANT];
+
 /// Statements about the state of a session. Those of one topic affect each other.
 pub(super) const TOPICS: &[&[Template]] = &[
     &[

@@ -201,7 +201,7 @@ impl Author<'_> {
         }
     }
 
-    /// The clients of a pool share a named statement's plan: "Plans of named statements" in
+    /// The clients of a pool share a named statement's plan: "Excused differences" in
     /// `docs/reference/comparison.md`.
     fn form_with_own_plan(&mut self) -> Form {
         match self.pool_mode {

@@ -40,15 +40,17 @@ pub(super) fn compare(
 ) -> Result<Option<Failure>> {
     // All routes use the same texts, so that clients meet each other's prepared statements.
     let owner = rig.new_owners(1);
-    let mut on_plain =
-        |steps: &[Step]| play(rig, rig.plain_client(startup)?, &mut observers.plain, owner, steps);
+    let mut on_plain = |steps: &[Step]| {
+        play(rig, rig.plain_client(startup)?, startup, &mut observers.plain, owner, steps)
+    };
     let expected = on_plain(steps)?;
     check_judge(&expected)?;
     // The second connection uses the other gateway and the other level.
     for (route, observer) in rig.pool_mode.routes().iter().zip(observers.gateways.iter_mut().rev())
     {
-        let mut on_route =
-            |steps: &[Step]| play(rig, rig.client(*route, startup)?, observer, owner, steps);
+        let mut on_route = |steps: &[Step]| {
+            play(rig, rig.client(*route, startup)?, startup, observer, owner, steps)
+        };
         let found = difference(&expected, &on_route(steps)?);
         let Some(mut failure) = found.filter(|it| comparison.reports(it.violation.kind)) else {
             continue;
@@ -73,6 +75,7 @@ pub(super) fn compare(
 fn play(
     rig: &Rig,
     session: Session,
+    startup: &Startup,
     observer: &mut Session,
     owner: u32,
     steps: &[Step],
@@ -84,18 +87,22 @@ fn play(
     observer.simple(&reset)?.ok().context("cannot remove the last session's rows")?;
     let mut client = Client::new(session, owner);
     let mut record = Record::default();
+    let mut reset_name = excuses::ResetName::new(startup, rig.pool_mode);
     for step in steps {
         let step = &client.adapt(step);
         client.send(step);
         let exchanges = client.receive(step, || Phase::Before);
         let seen = observer.simple(&select_rows("items", owner)).and_then(|answer| answer.ok());
         let seen = seen.context("the second connection cannot read")?;
-        record.observations.push(Observation {
-            exchanges: exchanges.len(),
-            ids: rows_of(&seen).into_iter().map(|(_, id)| id).collect(),
-            reports: client.reports(),
-        });
+        let first = record.exchanges.len();
         record.exchanges.extend(exchanges);
+        let mut reports = client.reports();
+        reset_name.mask(&mut record.exchanges, first, &mut reports);
+        record.observations.push(Observation {
+            exchanges: record.exchanges.len() - first,
+            ids: rows_of(&seen).into_iter().map(|(_, id)| id).collect(),
+            reports,
+        });
         if !client.is_connected() {
             break;
         }

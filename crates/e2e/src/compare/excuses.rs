@@ -1,6 +1,7 @@
 //! The differences from PostgreSQL that the manual documents. Nothing else is excused. Pure.
 
 use super::PoolMode;
+use super::startup::Startup;
 use super::transcript::{Exchange, executions};
 use crate::wire::Said;
 
@@ -49,6 +50,48 @@ pub(super) fn mask(exchanges: &mut [Exchange], pool_mode: PoolMode) {
                 result.iter_mut().for_each(|said| excuse.apply(said));
             }
         }
+    }
+}
+
+/// Clients with different values of `application_name` share connections, so a reset empties it
+/// until the client is idle again: "Sharing of server connections" in `docs/reference/gateway.md`.
+pub(super) struct ResetName {
+    /// The login's value, if the excuse applies.
+    name: Option<&'static str>,
+    is_reset: bool,
+}
+
+/// Words of the statements that reset `application_name`.
+const NAME_RESETS: [&str; 5] = [
+    "RESET ALL",
+    "DISCARD ALL",
+    "RESET application_name",
+    "reset_all()",
+    "reset_by_name('application_name')",
+];
+
+impl ResetName {
+    pub(super) fn new(startup: &Startup, pool_mode: PoolMode) -> Self {
+        let name = startup.application_name.filter(|_| pool_mode == PoolMode::Transaction);
+        Self { name, is_reset: false }
+    }
+
+    /// Empties the name in the step that begins at `first`, and in the reports after it.
+    pub(super) fn mask(&mut self, transcript: &mut [Exchange], first: usize, reports: &mut String) {
+        let Some(name) = self.name else { return };
+        let runs = executions(transcript).split_off(first).concat();
+        self.is_reset |= runs.iter().any(|run| NAME_RESETS.iter().any(|it| run.sql.contains(it)));
+        if !self.is_reset {
+            return;
+        }
+        *reports = reports.replace(name, "");
+        for said in transcript[first..].iter_mut().flat_map(|exchange| &mut exchange.answer.0) {
+            if let Said::Row(row) = said {
+                row.iter_mut().flatten().filter(|value| *value == name).for_each(String::clear);
+            }
+        }
+        let last = transcript.last().and_then(|exchange| exchange.answer.0.last());
+        self.is_reset = last != Some(&Said::Ready('I'));
     }
 }
 

@@ -26,6 +26,7 @@ pub(super) struct Startup {
     parameters: Vec<(&'static str, &'static str)>,
     /// The parameter `options`.
     options: String,
+    pub(super) application_name: Option<&'static str>,
     /// The value of [`CONSTANT`], or nothing.
     pub(super) constant: &'static str,
 }
@@ -39,8 +40,10 @@ impl Startup {
                 continue;
             }
             let value = *random.pick(values);
-            if name == CONSTANT {
-                startup.constant = value;
+            match name {
+                CONSTANT => startup.constant = value,
+                "application_name" => startup.application_name = Some(value),
+                _ => {}
             }
             if random.chance(500) {
                 startup.parameters.push((name, value));

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use super::case::{Case, Turn};
 use super::verdict::Outcome;
 use crate::compare::client::Client;
-use crate::compare::excuses;
+use crate::compare::excuses::{self, ResetName};
 use crate::compare::rig::{ADMIN, APP, Rig};
 use crate::compare::route::Route;
 use crate::compare::transcript::{Exchange, Phase};
@@ -89,20 +89,23 @@ impl<'a> Stage<'a> {
         for startup in &case.startups {
             let startup = startup.with(self.options);
             let session = self.open(&self.address, APP, &startup.parameters())?;
-            clients.push((Client::new(session, 0), Vec::new()));
+            let reset_name = ResetName::new(&startup, self.rig.pool_mode);
+            clients.push((Client::new(session, 0), Vec::new(), reset_name));
         }
         let mut outcomes = Vec::new();
         for (at, turn) in case.turns.iter().enumerate() {
-            let (client, transcript) = &mut clients[turn.client];
+            let (client, transcript, reset_name) = &mut clients[turn.client];
             let earlier = transcript.len();
             transcript.extend(self.turn(client, turn)?);
             // Only the whole transcript has the texts of named statements.
             excuses::mask(transcript, self.rig.pool_mode);
+            let mut reports = client.reports();
+            reset_name.mask(transcript, earlier, &mut reports);
             let effects = observer.simple(EFFECTS)?.ok()?.rows().concat();
             let [Some(runs), Some(rows)] = &effects[..] else { bail!("got {effects:?}") };
             outcomes.push(Outcome {
                 exchanges: transcript[earlier..].to_vec(),
-                reports: client.reports(),
+                reports,
                 runs: runs.parse()?,
                 rows: rows.clone(),
             });

@@ -194,9 +194,11 @@ impl Author<'_> {
         let sql = *self.random.pick(FOLDED);
         let form = self.form_with_own_plan();
         for _ in 0..self.random.between(2, 4) {
+            self.send("BEGIN");
             self.send_any(TENANTS);
             let step = self.step(form, sql, 0);
             self.push(step);
+            self.send("COMMIT");
             self.maybe_hand_over();
         }
     }

@@ -97,5 +97,10 @@ pub(super) const SMALL_CUSTOMER: u32 = 999;
 /// Statements whose plan has the value of the function that is wrongly declared `IMMUTABLE`.
 pub(super) const FOLDED: &[&str] =
     &["SELECT tenant()", "INSERT INTO notes (id, tenant) VALUES (0, tenant())"];
-pub(super) const TENANTS: &[&str] =
-    &["SET app.tenant = 'a'", "SET app.tenant = 'b'", "SET app.tenant = 'c'"];
+/// Mostly for one block, because a gateway keeps statements apart by the session's settings.
+pub(super) const TENANTS: &[&str] = &[
+    "SET LOCAL app.tenant = 'a'",
+    "SET LOCAL app.tenant = 'b'",
+    "SELECT set_config('app.tenant', 'c', true)",
+    "SET app.tenant = 'd'",
+];

@@ -11,7 +11,7 @@
 name: quorate
 
 x-node: &node
-  image: quorate:0.6.0
+  image: quorate:0.7.0
   restart: unless-stopped
   # A writer switches over before it stops.
   stop_grace_period: 1h

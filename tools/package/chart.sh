@@ -11,7 +11,7 @@ chart=$(realpath "$(dirname "$0")/../../packaging/chart")
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cd "$work"
-given=(--set image=quorate:0.6.0 --set secret=db)
+given=(--set image=quorate:0.7.0 --set secret=db)
 
 # expect OBJECT PATH VALUE
 expect() {

@@ -39,6 +39,7 @@ const RELEASES: &[Release] = &[
     Release { version: "0.3.0", commit: "9f512431", options: &["--features=tokio/test-util"] },
     Release { version: "0.4.0", commit: "f293d67e", options: &["--features=tokio/test-util"] },
     Release { version: "0.5.0", commit: "ca76b968", options: &["--features=tokio/test-util"] },
+    Release { version: "0.6.0", commit: "eed7f653", options: &["--features=tokio/test-util"] },
 ];
 
 impl Release {

@@ -253,7 +253,7 @@ fn status_shows_a_restart_in_the_forecast_and_a_slot_without_a_standby() -> Resu
 
 #[test]
 #[ignore = "long, release 0.4.0"]
-fn a_slot_of_the_last_release_survives_a_rolling_upgrade() -> Result<()> {
+fn a_slot_of_0_4_0_survives_a_rolling_upgrade() -> Result<()> {
     let _scenario = Scenario::new("the standbys are upgraded first, while the consumer is away");
     let mut shop = Shop::start(Cluster::of(3).binary(Binary::find_released()?), CREATE)?;
     for (n, node) in [(0, "n2"), (1, "n3")] {

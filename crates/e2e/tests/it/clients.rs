@@ -208,7 +208,7 @@ fn an_option_puts_the_address_into_postgresqls_log() -> Result<()> {
 
 #[test]
 #[ignore = "long, release 0.4.0"]
-fn a_gateway_of_the_last_release_is_named() -> Result<()> {
+fn a_gateway_of_0_4_0_is_named() -> Result<()> {
     let _scenario = Scenario::new("one of three nodes is upgraded, and becomes the writer");
     let mut cluster = Cluster::of(3).binary(Binary::find_released()?).start()?;
     install(&mut cluster, "n2", Binary::find()?)?;

@@ -115,7 +115,7 @@ fn following_continues_through_a_failover_and_repeats_nothing() -> Result<()> {
 
 #[test]
 #[ignore = "long, release 0.5.0"]
-fn a_node_of_the_last_release_is_named() -> Result<()> {
+fn a_node_of_0_5_0_is_named() -> Result<()> {
     let mut cluster = Cluster::of(3).binary(Binary::find_released()?).start()?;
     install(&mut cluster, "n2", Binary::find()?)?;
     cluster.refuses("n2", &["logs"], &["Z n2 quorate", "n1: it runs Quorate 0.5.0", "n3: it"])?;

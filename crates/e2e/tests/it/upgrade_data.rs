@@ -37,8 +37,14 @@ enum Release {
 }
 
 #[test]
-#[ignore = "release 0.5.0, 1 min"]
+#[ignore = "release 0.6.0, 1 min"]
 fn backups_tables_indexes_and_regions_survive_an_upgrade() -> Result<()> {
+    survive_an_upgrade(Release::Later)
+}
+
+#[test]
+#[ignore = "long, release 0.5.0, 1 min"]
+fn backups_tables_indexes_and_regions_survive_an_upgrade_from_0_5_0() -> Result<()> {
     survive_an_upgrade(Release::Later)
 }
 

@@ -253,7 +253,7 @@ fn watching_needs_two_connections_and_waits_for_no_lock() -> Result<()> {
 
 #[test]
 #[ignore = "long, release 0.5.0"]
-fn a_node_of_the_last_release_is_named() -> Result<()> {
+fn a_node_of_0_5_0_is_named() -> Result<()> {
     let _scenario = Scenario::new("one of two nodes is upgraded");
     let mut cluster = Cluster::of(2).witness().binary(Binary::find_released()?).start()?;
     install(&mut cluster, "n2", Binary::find()?)?;

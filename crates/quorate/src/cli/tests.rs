@@ -57,6 +57,7 @@ fn every_released_command_and_flag_still_exists() {
         include_str!("release-0.3.0.txt"),
         include_str!("release-0.4.0.txt"),
         include_str!("release-0.5.0.txt"),
+        include_str!("release-0.6.0.txt"),
     ];
     let released = released.into_iter().flat_map(str::lines).filter(|line| !line.starts_with('#'));
     let gone: Vec<&str> = released.filter(|line| !today.contains(*line)).collect();

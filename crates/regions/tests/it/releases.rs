@@ -21,7 +21,7 @@ struct Release {
 }
 
 #[rustfmt::skip]
-const RELEASES: [Release; 4] = [
+const RELEASES: [Release; 5] = [
     Release { name: "0.2.0", commit: "136570d0", steps: &["OBJECTS", "walks.sql"] },
     Release { name: "0.3.0", commit: "9f512431", steps: &[
         "OBJECTS", "walks.sql", "VERSION_TABLE", "VERSION_2", "VERSION_3", "RENEW_TABLES",
@@ -36,6 +36,13 @@ const RELEASES: [Release; 4] = [
         "OBJECTS", "walks.sql", "VERSION_TABLE", "VERSION_2", "VERSION_3", "REVISED",
         "ALTER TABLE quorate.schema_version ADD revision int",
         "UPDATE quorate.schema_version SET version = 3, revision = 4",
+    ] },
+    Release { name: "0.6.0", commit: "eed7f653", steps: &[
+        "sql/migrations/version_0.sql", "sql/install/begin.sql", "MIGRATIONS",
+        "sql/migrations/revisions.sql", "FUNCTIONS",
+        "SELECT quorate.make_private(oid) FROM pg_class WHERE relnamespace = 'quorate'::regnamespace",
+        "sql/install/grants.sql", "sql/install/event_triggers.sql", "sql/install/finish.sql",
+        "UPDATE quorate.schema_version SET version = 3, revision = 5",
     ] },
 ];
 
@@ -66,10 +73,15 @@ impl Release {
         } else if step.contains('.') {
             return self.file(step.split('"').nth(1).unwrap_or(step));
         }
-        let source = self.file(if step == "OBJECTS" { "mod.rs" } else { "migrations.rs" })?;
+        let source = self.file(match step {
+            "OBJECTS" => "mod.rs",
+            "FUNCTIONS" => "functions.rs",
+            _ => "migrations.rs",
+        })?;
         let between = |start, end| {
             let (_, constant) = source.split_once(&format!("const {step}:"))?;
-            Some(constant.split_once(" = ")?.1.strip_prefix(start)?.split_once(end)?.0)
+            let value = constant.split_once(" = ")?.1.trim_start_matches('&');
+            Some(value.strip_prefix(start)?.split_once(end)?.0)
         };
         if let Some(list) = between('[', ']') {
             let items = list.split_whitespace().map(|item| self.sql(item.trim_end_matches(',')));

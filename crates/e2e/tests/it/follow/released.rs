@@ -8,8 +8,14 @@ use super::{Pair, follows, insert, lead, shows};
 use crate::upgrade_data::upgrade_single_node;
 
 #[test]
-#[ignore = "release 0.5.0"]
+#[ignore = "release 0.6.0"]
 fn a_follower_survives_an_upgrade() -> Result<()> {
+    survive_an_upgrade()
+}
+
+#[test]
+#[ignore = "long, release 0.5.0"]
+fn a_follower_survives_an_upgrade_from_0_5_0() -> Result<()> {
     survive_an_upgrade()
 }
 

@@ -9,8 +9,14 @@ use crate::backups::write;
 use crate::upgrade_data::upgrade_single_node;
 
 #[test]
-#[ignore = "release 0.5.0, pg18, pg-old"]
+#[ignore = "release 0.6.0, pg18, pg-old"]
 fn a_major_upgrade_under_way_survives_an_upgrade() -> Result<()> {
+    survive_an_upgrade()
+}
+
+#[test]
+#[ignore = "long, release 0.5.0, pg18, pg-old"]
+fn a_major_upgrade_under_way_survives_an_upgrade_from_0_5_0() -> Result<()> {
     survive_an_upgrade()
 }
 

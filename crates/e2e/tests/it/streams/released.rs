@@ -10,8 +10,14 @@ use super::{Consumer, last_token, sql};
 use crate::upgrade_data::upgrade_single_node;
 
 #[test]
-#[ignore = "release 0.5.0"]
+#[ignore = "release 0.6.0"]
 fn a_stream_and_its_resume_token_survive_an_upgrade() -> Result<()> {
+    survive_an_upgrade()
+}
+
+#[test]
+#[ignore = "long, release 0.5.0"]
+fn a_stream_and_its_resume_token_survive_an_upgrade_from_0_5_0() -> Result<()> {
     survive_an_upgrade()
 }
 

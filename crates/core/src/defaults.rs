@@ -55,8 +55,17 @@ impl Defaults {
             max_connections: host.map(|it| it.connections()),
             max_worker_processes: host.map(|it| it.workers()),
             backup_at: Some(BACKUP_AT.to_owned()),
+            ..Self::of_small_cluster()
+        }
+    }
+
+    /// The section of a cluster that shares its host: no sizes, and no schedule of backups. Every
+    /// default that affects commits or failovers belongs here, because the tests run such clusters.
+    pub fn of_small_cluster() -> Self {
+        Self {
             replay_budget_ms: Some(crate::replay::BUDGET_MS),
             overlap_flush: true,
+            ..Self::default()
         }
     }
 
@@ -206,6 +215,12 @@ mod tests {
         assert!(!Document::default().overlaps());
         assert!(new("").overlaps());
         assert!(!new("overlap_flush = false").overlaps());
+    }
+
+    #[test]
+    fn a_small_cluster_lacks_only_the_sizes_and_the_schedule() {
+        let without = Defaults { sized: false, backup_at: None, ..Defaults::of_new_cluster(None) };
+        assert_eq!(Defaults::of_small_cluster(), without);
     }
 
     #[test]

@@ -200,7 +200,7 @@ impl Binary {
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]);
         command.arg(subcommand).env_remove("QUORATE_SABOTAGE").stdin(Stdio::null());
-        // Many nodes share the host. Released programs ignore the variable.
+        // Many nodes share the host, so none may size PostgreSQL for all of it.
         let small = std::env::var_os("QUORATE_SMALL").unwrap_or_else(|| "true".into());
         command.env("QUORATE_SMALL", small).envs(self.env.clone());
         command

@@ -54,6 +54,11 @@ impl Slowness {
         Self { flushes, ..Self::default() }
     }
 
+    /// The same, and each of PostgreSQL's flushes of WAL too.
+    pub fn flushing_wal(nodes: &[&str], flush: Duration) -> Self {
+        Self { includes_postgres: true, ..Self::flushing(nodes, flush) }
+    }
+
     /// Draws lines that are equal, long for one node only, or all different; and disks that are
     /// quick, equally slow, or all different.
     pub fn draw(nodes: &[&str], random: &mut Random) -> Self {

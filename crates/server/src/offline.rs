@@ -26,11 +26,12 @@ impl Dial for NoPeers {
     }
 }
 
-/// The document of a cluster that begins on this host with an empty database. A small one has no
-/// `[defaults]`.
+/// The document of a cluster that begins on this host with an empty database. A small one is not
+/// sized for the host.
 pub fn new_document(is_small: bool) -> Document {
     if is_small {
-        return Document { gateway: Gateway::of_new_cluster(), ..Document::default() };
+        let defaults = Defaults::of_small_cluster();
+        return Document { defaults, gateway: Gateway::of_new_cluster(), ..Document::default() };
     }
     let host = quorate_postgres::host::measure(None);
     let gateway = host.map_or_else(Gateway::of_new_cluster, |host| host.gateway());

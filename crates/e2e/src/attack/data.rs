@@ -40,8 +40,6 @@ pub(super) fn configure(cluster: &Cluster) -> Result<()> {
         "n1",
         &["config", "set", "postgresql.max_prepared_transactions", PLACES],
     )?;
-    // As in a new cluster that is not `--small`. Without it, the job can outrun a returning node.
-    cluster.command_until_done("n1", &["config", "set", "replay_budget_ms", "3000"])?;
     cluster.command_until_done("n1", &["restart", "--rolling"])?;
     cluster.wait_healthy().map(drop)
 }

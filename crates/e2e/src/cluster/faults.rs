@@ -145,6 +145,13 @@ impl Cluster {
         }
     }
 
+    /// Holds all WAL between a node and the others until [`Cluster::heal`]. A frozen walreceiver does
+    /// not stall commits, because its node still stores early WAL in its tail.
+    pub fn hold_wal(&self, name: &str) {
+        let sides = format!("{name} | {}", self.others(name).join(" "));
+        self.partition_for(&sides, &Affected::Only(["wal"].into()));
+    }
+
     /// Cuts what `from` sends to `to`; the other direction passes.
     pub fn cut_one_way(&self, from: &str, to: &str) -> Result<()> {
         let (ours, theirs) = (self.cable(from, to)?, self.cable(to, from)?);

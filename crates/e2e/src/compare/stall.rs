@@ -1,21 +1,23 @@
-//! Stops the standbys' WAL receivers, so that no new commit can reach a quorum.
+//! Stops the standbys' WAL receivers and their early WAL, so that no new commit can reach a quorum.
 
 use anyhow::Result;
 use rustix::process::{Pid, Signal};
 
 use super::rig::Rig;
-use crate::{limits, process};
+use crate::{Cluster, limits, process};
 
 /// A stall. Dropping it lets the receivers continue.
-pub(super) struct Stall {
+pub(super) struct Stall<'a> {
+    cluster: &'a Cluster,
     receivers: Vec<Pid>,
 }
 
-impl Stall {
-    pub(super) fn begin(rig: &Rig) -> Result<Self> {
+impl<'a> Stall<'a> {
+    pub(super) fn begin(rig: &'a Rig) -> Result<Self> {
         let find = || rig.standbys().iter().map(|it| rig.cluster.walreceiver(it).ok()).collect();
         let receivers = rig.cluster.wait_until(limits::REJOIN, "both standbys stream", find)?;
-        let stall = Self { receivers };
+        let stall = Self { cluster: &rig.cluster, receivers };
+        rig.cluster.hold_wal(&rig.writer);
         process::signal_all(&stall.receivers, Signal::STOP);
         let has_stopped = || stall.holds().then_some(());
         rig.cluster.wait_until(limits::RECOVER, "the WAL receivers have stopped", has_stopped)?;
@@ -31,8 +33,9 @@ impl Stall {
     }
 }
 
-impl Drop for Stall {
+impl Drop for Stall<'_> {
     fn drop(&mut self) {
         process::signal_all(&self.receivers, Signal::CONT);
+        self.cluster.heal();
     }
 }

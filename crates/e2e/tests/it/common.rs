@@ -4,10 +4,38 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use quorate_e2e::slowness::Slowness;
 use quorate_e2e::status::get_within;
 use quorate_e2e::workload::Options;
-use quorate_e2e::{Cluster, Scenario, Workload, check, limits};
+use quorate_e2e::{Builder, Cluster, Scenario, Workload, check, limits, local};
 use serde_json::Value;
+
+/// Long beside a debug build's work for a commit, so that the writer's trials favour the overlap.
+const SLOW_FLUSH: Duration = Duration::from_millis(10);
+
+/// Starts a cluster whose flushes take time. In memory they take none, so the standbys seldom get
+/// WAL before the writer has flushed it, and the writer soon gives the overlapped flush up.
+pub(crate) fn start_with_slow_flushes(builder: Builder) -> Result<Cluster> {
+    let mut cluster = builder.throttled_disks()?.start()?;
+    slow_down_flushes(&mut cluster)?;
+    Ok(cluster)
+}
+
+/// Slows throttled disks down, and waits until a commit takes the way of the overlapped flush.
+pub(crate) fn slow_down_flushes(cluster: &mut Cluster) -> Result<()> {
+    const MARK: &str = "an overlapped commit";
+    let nodes: Vec<_> = cluster.nodes().iter().map(|node| node.name()).collect();
+    cluster.set_slowness(Slowness::flushing_wal(&nodes, SLOW_FLUSH))?;
+    let writer = cluster.node(&cluster.wait_writer()?)?.socket_dir();
+    let commit = format!("SELECT pg_logical_emit_message(true, 'test', '{MARK}')");
+    cluster.wait_until(limits::RECOVER, "a standby's tail has a commit", || {
+        local::query(&writer, &commit).ok()?;
+        cluster.nodes().iter().find_map(|node| {
+            let tail = std::fs::read(node.data_dir().join("pg_wal/quorate-tail")).ok()?;
+            String::from_utf8_lossy(&tail).contains(MARK).then_some(())
+        })
+    })
+}
 
 /// A workload that waits for a held login: debug builds hash passwords slowly.
 pub(crate) fn patient() -> Options {
@@ -33,15 +61,15 @@ pub(crate) fn settle(scenario: &Scenario, cluster: &Cluster, workload: Workload)
     Ok(())
 }
 
-/// The common course: three nodes under load, a failure of the writer, a new writer, a repair, and
-/// the former writer as a standby.
+/// The common course: three nodes with slow flushes under load, a failure of the writer, a new
+/// writer, a repair, and the former writer as a standby.
 pub(crate) fn writer_is_replaced(
     intent: &str,
     fault: impl FnOnce(&mut Cluster, &str) -> Result<()>,
     mend: impl FnOnce(&mut Cluster, &str) -> Result<()>,
 ) -> Result<()> {
     let scenario = Scenario::new(intent);
-    let mut cluster = Cluster::of(3).start()?;
+    let mut cluster = start_with_slow_flushes(Cluster::of(3))?;
     let workload = cluster.workload(Options { clients: 2, ..patient() }, &[]);
     flows(&cluster, &workload)?;
     let old = cluster.wait_writer()?;

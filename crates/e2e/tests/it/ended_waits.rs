@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use quorate_e2e::wire::{Session, even_if_fatal, framed, text};
-use quorate_e2e::{Cluster, limits, local, process};
-use rustix::process::Signal;
+use quorate_e2e::{Cluster, limits, local};
 
 /// For how long an answer must stay away while no standby gets WAL.
 const SILENCE: Duration = Duration::from_millis(500);
@@ -32,18 +31,17 @@ pub(crate) fn waits_for_standbys(
 ) -> Result<()> {
     let writer = cluster.wait_writer()?;
     let standbys = cluster.others(&writer);
-    let receivers = [cluster.walreceiver(&standbys[0])?, cluster.walreceiver(&standbys[1])?];
     let mut sessions = [session(cluster, &writer)?, session(cluster, &standbys[0])?];
     for session in &mut sessions {
         session.simple(earlier)?.ok()?;
     }
-    process::signal_all(&receivers, Signal::STOP);
+    cluster.hold_wal(&writer);
     first()?;
     thread::scope(|scope| {
         let clients = sessions.map(|mut it| scope.spawn(move || it.simple(sql)?.ok()));
         thread::sleep(SILENCE);
         let is_early = clients.iter().any(|client| client.is_finished());
-        process::signal_all(&receivers, Signal::CONT);
+        cluster.heal();
         for client in clients {
             client.join().expect("a client panicked")?;
         }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use quorate_e2e::{Cluster, Scenario, check};
 
-use crate::common::{flows, patient, settle, writer_is_replaced};
+use crate::common::{flows, patient, settle, start_with_slow_flushes, writer_is_replaced};
 
 #[test]
 fn minority_writer_acknowledges_nothing() -> Result<()> {
@@ -13,7 +13,7 @@ fn minority_writer_acknowledges_nothing() -> Result<()> {
         "the writer is cut off from both other nodes, but not from applications: its old sessions \
          get no acknowledgement once the others have a writer, and no acknowledged write is lost",
     );
-    let cluster = Cluster::of(3).start()?;
+    let cluster = start_with_slow_flushes(Cluster::of(3))?;
     let old = cluster.wait_writer()?;
     let others = cluster.others(&old);
     let inside = cluster.workload(patient(), &[&old]);

@@ -7,7 +7,7 @@ use quorate_e2e::workload::{Crowd, Options, sql_through};
 use quorate_e2e::{Cluster, Scenario, limits, local, process};
 use rustix::process::Signal;
 
-use crate::common::{flows, patient, settle, standbys, wait_pending};
+use crate::common::{flows, patient, settle, standbys, start_with_slow_flushes, wait_pending};
 
 /// The writer logs this when a switchover has waited in vain for statements to end.
 const WAITED: &str = "statements are still running";
@@ -17,7 +17,7 @@ fn switchover_there_and_back() -> Result<()> {
     let scenario = Scenario::new(
         "a switchover under load, and back: no write is rejected, and the pause is short",
     );
-    let cluster = Cluster::of(3).start()?;
+    let cluster = start_with_slow_flushes(Cluster::of(3))?;
     let workload = cluster.workload(Options { clients: 2, ..patient() }, &[]);
     let first = cluster.wait_healthy()?.writer.unwrap_or_default();
     let second = cluster.others(&first).swap_remove(0);

@@ -14,6 +14,7 @@ use crate::common::{flows, patient, settle};
 use crate::upgrade::install;
 
 const ON: &str = "overlap_flush = true";
+const OFF: &str = "overlap_flush = false";
 pub(crate) const LINKED: &str = "a standby stores commits while this writer flushes them";
 const DIFFERS: &str = "early WAL differs from the flushed WAL";
 const REPLAYED: &str = "replayed the WAL that only the tail had";
@@ -33,7 +34,6 @@ impl Overlapped {
         let cluster = builder.start()?;
         cluster.wait_healthy()?;
         let writer = cluster.wait_writer()?;
-        cluster.apply(&writer, ON)?;
         let node = cluster.node(&writer)?;
         cluster.wait_until(limits::RECOVER, "both standbys have tails", || {
             (node.log().matches(LINKED).count() >= 2).then_some(())
@@ -384,7 +384,7 @@ fn the_overlap_is_switched_on_and_off_under_load() -> Result<()> {
     let scenario = Scenario::new("the setting changes, and each time the writer dies right after");
     let mut cluster = Cluster::of(3).start()?;
     let workload = cluster.workload(patient(), &[]);
-    for documents in [&[ON][..], &["", ON, ""], &[ON]] {
+    for documents in [&[OFF, ON][..], &[OFF, ON, OFF], &[ON]] {
         cluster.wait_healthy()?;
         let writer = cluster.wait_writer()?;
         for document in documents {

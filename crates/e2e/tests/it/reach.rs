@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::wire::Session;
-use quorate_e2e::{Cluster, Scenario, process};
-use rustix::process::Signal;
+use quorate_e2e::{Cluster, Scenario};
 
 use crate::ended_waits::{session, waits_for_standbys};
 
@@ -56,16 +55,12 @@ fn a_number_from_a_hidden_nextval_never_repeats() -> Result<()> {
     thread::sleep(CATALOG_TIME);
 
     scenario.step("the standbys stall, and an open transaction logs the next 32 values");
-    let standbys = cluster.others(&writer);
-    let receivers = [cluster.walreceiver(&standbys[0])?, cluster.walreceiver(&standbys[1])?];
-    process::signal_all(&receivers, Signal::STOP);
+    cluster.hold_wal(&writer);
     first.value("BEGIN; SELECT nextval('ids')")?;
     let given = draw_together(clients);
 
     scenario.step("the writer is lost, with the WAL that was under way");
     cluster.host_gone(&writer)?;
-    process::signal_all(&receivers, Signal::TERM);
-    process::signal_all(&receivers, Signal::CONT);
     let successor = cluster.wait_other_writer(&writer)?;
     let next: u64 = session(&cluster, &successor)?.value("SELECT nextval('ids')")?.parse()?;
     ensure!(given.iter().all(|(_, id)| *id < next), "{next} comes next, after {given:#?}");

@@ -82,7 +82,7 @@ fn a_batch_job_is_paced_and_a_switchover_makes_its_moment() -> Result<()> {
         "a batch job outruns both standbys: Quorate slows it, and a switchover waits for their \
          replay while the job goes on",
     );
-    let cluster = start("replay_budget_ms = 3000")?;
+    let cluster = start("")?;
     let workload = cluster.workload(patient(), &["n3"]);
     with_slow_replay(&cluster, || {
         with_batch_job(&cluster, || {
@@ -132,7 +132,7 @@ const TRANSACTIONS: [(&[&str], bool); 6] = [
 #[test]
 #[ignore = "long"]
 fn each_gateway_charges_a_session_for_its_wal() -> Result<()> {
-    let cluster = start("replay_budget_ms = 3000")?;
+    let cluster = start("")?;
     // The function writes in a subtransaction, and reports no rows.
     let schema = "CREATE UNLOGGED TABLE scratch (n int);
         CREATE FUNCTION fill() RETURNS void LANGUAGE plpgsql AS $$BEGIN
@@ -162,7 +162,7 @@ fn a_long_backlog_is_a_finding_and_its_replay_shows_progress() -> Result<()> {
         "without a budget, a batch job leaves the standbys a long backlog: a finding gives the \
          forecast, and after a crash they show how far their replay is",
     );
-    let cluster = start("")?;
+    let cluster = start("replay_budget_ms = 0")?;
     let workload = cluster.workload(patient(), &["n3"]);
     with_slow_replay(&cluster, || {
         with_batch_job(&cluster, || {

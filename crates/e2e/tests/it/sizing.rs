@@ -25,6 +25,19 @@ fn check_origins(cluster: &Cluster) -> Result<usize> {
     Ok(origins.len())
 }
 
+/// Otherwise hardly any test would meet the path that users' commits take.
+#[test]
+fn a_test_cluster_overlaps_its_flushes_and_has_a_budget_for_replay() -> Result<()> {
+    let cluster = Cluster::of(2).start()?;
+    let shown = cluster.command("n1", &["config", "show"])?;
+    let defaults = &shown["document"]["defaults"];
+    ensure!(defaults["overlap_flush"] == true && defaults["replay_budget_ms"] == 3000, "{shown}");
+    let node = cluster.node("n1")?;
+    cluster.wait_until(limits::RECOVER, "flushes overlap", || {
+        node.log().find(crate::overlap::LINKED).map(drop)
+    })
+}
+
 #[test]
 fn a_new_cluster_is_sized_and_its_restores_are_not() -> Result<()> {
     let scenario = Scenario::new(

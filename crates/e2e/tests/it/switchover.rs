@@ -35,7 +35,7 @@ fn leaves_nothing_to_undo(cluster: &Cluster, document: &str) -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn the_successor_gets_the_wal_of_background_work() -> Result<()> {
-    leaves_nothing_to_undo(&Cluster::of(3).start()?, "")
+    leaves_nothing_to_undo(&Cluster::of(3).start()?, "overlap_flush = false")
 }
 
 #[test]

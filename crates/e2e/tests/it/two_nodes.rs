@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use quorate_e2e::{Cluster, Scenario, limits};
 
-use crate::common::{flows, patient, settle};
+use crate::common::{flows, patient, settle, start_with_slow_flushes};
 
 fn cluster() -> Result<Cluster> {
     Cluster::of(2).witness().start()
@@ -57,7 +57,7 @@ fn writer_partitioned_from_both() -> Result<()> {
     let scenario = Scenario::new(
         "two nodes and a witness: the writer is cut off, and the other copy writes alone",
     );
-    let cluster = cluster()?;
+    let cluster = start_with_slow_flushes(Cluster::of(2).witness())?;
     let workload = cluster.workload(patient(), &[]);
     flows(&cluster, &workload)?;
     let old = cluster.wait_writer()?;

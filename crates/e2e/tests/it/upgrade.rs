@@ -9,7 +9,7 @@ use quorate_e2e::workload::{Login, Options, sql_through};
 use quorate_e2e::{Cluster, Scenario, limits, local};
 use serde_json::Value;
 
-use crate::common::{ask, flows, patient, settle};
+use crate::common::{ask, flows, patient, settle, slow_down_flushes};
 use crate::slots::{events, session};
 
 /// Every section of the cluster document, without default values.
@@ -253,17 +253,33 @@ fn a_cluster_of_0_4_0_is_upgraded_node_by_node() -> Result<()> {
 
 #[test]
 #[ignore = "long, release 0.5.0"]
-fn a_cluster_of_the_last_release_is_upgraded_node_by_node() -> Result<()> {
+fn a_cluster_of_0_5_0_is_upgraded_node_by_node() -> Result<()> {
     upgrade_node_by_node()
 }
 
+#[test]
+#[ignore = "release 0.6.0, 1 min"]
+fn a_cluster_of_the_last_release_is_upgraded_node_by_node() -> Result<()> {
+    let mut cluster = Cluster::of(3).binary(Binary::find_released()?).throttled_disks()?.start()?;
+    // Users' clusters have these. That release leaves them out of a small one.
+    for (setting, value) in [("overlap_flush", "true"), ("replay_budget_ms", "3000")] {
+        let setting = format!("defaults.{setting}");
+        cluster.command_until_done("n1", &["config", "set", &setting, value])?;
+    }
+    slow_down_flushes(&mut cluster)?;
+    upgrade(cluster)
+}
+
 fn upgrade_node_by_node() -> Result<()> {
+    upgrade(Cluster::of(3).binary(Binary::find_released()?).start()?)
+}
+
+fn upgrade(cluster: Cluster) -> Result<()> {
     let scenario = Scenario::new(
         "three nodes of the released program are upgraded one by one under writes, the writer last; \
          meanwhile old and new nodes take commands and documents, and switch over to each other",
     );
     let old = Binary::find_released()?;
-    let cluster = Cluster::of(3).binary(old.clone()).start()?;
     let mut hosts = Hosts { cluster, old, new: Binary::find()?, upgraded: BTreeSet::new() };
     // One client for each gateway.
     let workload = hosts.cluster.workload(Options { clients: 3, ..patient() }, &[]);

@@ -26,7 +26,7 @@ pub struct Options {
     pub secret_file: PathBuf,
     /// The file with the first cluster document.
     pub document: Option<PathBuf>,
-    /// Whether a new cluster gets no `[defaults]`.
+    /// Whether a new cluster gets no sizes and no schedule of backups.
     pub small: bool,
     /// The file with the superuser's first password.
     pub superuser_password_file: Option<PathBuf>,

@@ -217,7 +217,8 @@ fn a_copy_that_has_just_started_shows_what_it_has() -> Result<()> {
     let login = cluster.login().clone();
     let mut here = Session::open(cluster.node("n2")?.gateway(), &login)?;
     here.simple("CREATE TABLE seen (word text)")?.ok()?;
-    // No node acknowledges commits any more.
+    // No node acknowledges commits any more. With a tail, n2 would do so without its walreceiver.
+    cluster.apply("n1", "overlap_flush = false")?;
     cluster.host_gone("n3")?;
     signal(cluster.walreceiver("n2")?, Signal::STOP);
     let done = std::thread::spawn(move || -> Result<Session> {

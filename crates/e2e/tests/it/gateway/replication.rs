@@ -4,10 +4,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use quorate_e2e::process::signal;
 use quorate_e2e::wire::Session;
 use quorate_e2e::{Cluster, Scenario, limits, postgres};
-use rustix::process::Signal;
 
 /// Time in which a commit would surely arrive.
 const NOT_COMING: Duration = Duration::from_secs(3);
@@ -50,7 +48,7 @@ impl Drop for Consumer {
 
 #[test]
 fn consumers_hear_of_no_commit_before_a_standby_holds_it() -> Result<()> {
-    let _scenario = Scenario::new("decoded changes while the only standby is frozen");
+    let _scenario = Scenario::new("decoded changes while the only standby gets no WAL");
     let mut cluster = Cluster::of(2).start()?;
     let writer = cluster.wait_writer()?;
     let replica = cluster.others(&writer).swap_remove(0);
@@ -68,9 +66,7 @@ fn consumers_hear_of_no_commit_before_a_standby_holds_it() -> Result<()> {
     };
     session.simple("INSERT INTO heard VALUES ('held')")?.ok()?;
     hear("held")?;
-    // Freeze only the walreceiver: Quorate would restart a frozen server.
-    let receiver = cluster.walreceiver(&replica)?;
-    signal(receiver, Signal::STOP);
+    cluster.hold_wal(&writer);
     let commit = std::thread::spawn(move || -> Result<()> {
         session.simple("INSERT INTO heard VALUES ('alone')")?.ok().map(drop)
     });
@@ -79,8 +75,7 @@ fn consumers_hear_of_no_commit_before_a_standby_holds_it() -> Result<()> {
         let said = consumer.said();
         ensure!(!said.contains("alone"), "heard of a commit that no standby holds: {said}");
     }
-    ensure!(receiver == cluster.walreceiver(&replica)?, "another one took its place");
-    signal(receiver, Signal::CONT);
+    cluster.heal();
     hear("alone")?;
     commit.join().map_err(|_| anyhow::anyhow!("the session panicked"))??;
     // With `async`, the writer's copy is enough for clients, and so for consumers.

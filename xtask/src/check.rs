@@ -46,7 +46,12 @@ const OWNERS: [(&str, &[&str]); 12] = [
 /// Linters that take too long to compile: each with its version in conda-forge, and its arguments.
 const PREBUILT: [(&str, &str, &[&str]); 2] = [
     ("cargo-deny", "0.19", &["--locked", "check", "licenses", "sources", "bans"]),
-    ("actionlint", "1.7", &[".github/workflows/ci.yml", ".github/workflows/packages.yml"]),
+    ("actionlint", "1.7", WORKFLOWS),
+];
+const WORKFLOWS: &[&str] = &[
+    ".github/workflows/ci.yml",
+    ".github/workflows/nightly.yml",
+    ".github/workflows/packages.yml",
 ];
 
 const EARLY_RETURN: &str =

@@ -45,6 +45,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_nightly_workflow_runs_every_area() {
+        let file = crate::setup::root().unwrap().join(".github/workflows/nightly.yml");
+        let names: Vec<_> = Area::value_variants().iter().map(|area| area.name()).collect();
+        let matrix = format!("area: [{}]", names.join(", "));
+        assert!(std::fs::read_to_string(file).unwrap().contains(&matrix), "write `{matrix}`");
+    }
+
+    #[test]
     fn the_first_known_word_decides() {
         for (path, area) in [
             ("e2e::it::from_archive", Area::Backup),

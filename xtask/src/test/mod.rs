@@ -29,6 +29,7 @@ mod needs;
 mod plan;
 mod quick;
 pub mod release_check;
+mod required;
 mod rerun;
 mod results;
 mod runner;
@@ -82,6 +83,12 @@ pub struct Test {
 }
 
 impl Test {
+    /// Whether this is CI's run: it has a budget, and no option narrows its tests.
+    fn is_ci(&self) -> bool {
+        let is_narrowed = self.no_clusters || self.only.is_some() || self.soak.flatten().is_some();
+        self.budget.is_some() && !is_narrowed
+    }
+
     fn selection(&self) -> Selection<'_> {
         let has_long = self.soak.is_some() || self.budget.is_some() || self.only.is_some();
         Selection {
@@ -118,6 +125,9 @@ pub fn test(options: &Test) -> Result<()> {
     }
     println!("{}", runner.results);
     done?;
+    if options.is_ci() {
+        required::check_not_skipped(&runner.results.skipped)?;
+    }
     ensure!(runner.results.passed > 0, "no test ran: supply what the skipped tests need");
     Ok(())
 }
@@ -131,6 +141,9 @@ fn steps(options: &Test, runner: &mut Runner, times: &mut Times) -> Result<()> {
     }
     let plan = Plan::new(tests, &selection, &Commits::read()?);
     ensure!(!plan.is_empty(), "these options select no test: check the value of --only");
+    if options.is_ci() {
+        required::check_planned(&plan)?;
+    }
     let program = match &options.bin {
         Some(bin) => {
             bin.canonicalize().with_context(|| format!("cannot find {}", bin.display()))?

@@ -32,7 +32,6 @@ fn files(dir: &Path) -> Result<BTreeMap<PathBuf, SystemTime>> {
 }
 
 #[test]
-#[ignore = "long"]
 fn a_directory_becomes_a_cluster_that_leaves_it_alone() -> Result<()> {
     let scenario = Scenario::new(
         "init asks while the former cluster runs; once that is lost, it makes a cluster with its data of an \

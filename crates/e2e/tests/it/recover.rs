@@ -46,7 +46,6 @@ fn serves(cluster: &mut Cluster, node: &str, rows: &str) -> Result<()> {
 }
 
 #[test]
-#[ignore = "long"]
 fn the_archive_is_replayed_through_later_terms() -> Result<()> {
     let scenario = Scenario::new("a node misses two terms");
     let (mut cluster, archive) = start()?;

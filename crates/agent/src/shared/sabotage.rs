@@ -33,13 +33,10 @@ pub fn alert_clock(now: Moment) -> Moment {
     if is("alert-clock") { Moment(now.0.saturating_mul(10)) } else { now }
 }
 
-/// One would not suffice: a later update of the same row can hide that its insert is missing.
-const DROPPED_INSERTS: u64 = 6;
-
-/// Whether a stream leaves out an insert after a switch of versions. It does so for the first few.
+/// Whether a stream leaves out an insert after a switch of versions. It does so once.
 pub fn drops_change() -> bool {
-    static SEEN: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
-    is("switch-change") && SEEN.fetch_add(1, std::sync::atomic::Ordering::Relaxed) < DROPPED_INSERTS
+    static IS_DONE: std::sync::atomic::AtomicBool = std::sync::atomic::AtomicBool::new(false);
+    is("switch-change") && !IS_DONE.swap(true, std::sync::atomic::Ordering::Relaxed)
 }
 
 /// Panics as soon as the directory of `archive_env` has the file `kill-coordinator`.

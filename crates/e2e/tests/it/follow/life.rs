@@ -222,6 +222,10 @@ impl Life {
         let lost = missing(leader, &orders)?;
         ensure!(lost.is_empty(), "acknowledged orders are lost: {lost:?}");
         self.reader.check(leader, &STREAMED)?;
+        // Each order updates its customer, and the next one would hide that this event is missing.
+        let updates = self.reader.count("customers", "update");
+        let inserts = self.reader.count("orders", "insert");
+        ensure!(updates == inserts, "the consumer has {updates} updates for {inserts} orders");
         admits(leader, self.roles.0, self.roles.1)?;
         Ok(orders.len())
     }

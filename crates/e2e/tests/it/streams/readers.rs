@@ -58,17 +58,30 @@ impl Reader {
         text.lines().map_while(|line| line.parse().ok()).collect()
     }
 
-    /// Waits until the file has tables as they are, while nobody changes them.
+    fn replica(&self) -> Replica {
+        let mut replica = Replica::default();
+        replica.take(&self.events());
+        replica
+    }
+
+    /// The number of a table's committed events with this `op`, since its last snapshot began.
+    pub(crate) fn count(&self, table: &str, op: &str) -> usize {
+        self.replica().count(table, op)
+    }
+
+    /// Waits until the file has tables as they are, while nobody changes them. Each row must have
+    /// arrived exactly once.
     pub(crate) fn check(&mut self, leader: &Cluster, tables: &[&str]) -> Result<()> {
         let mut last = Ok(());
         let is_over = leader.wait_until(limits::REJOIN, "the consumer has the tables", || {
-            let mut replica = Replica::default();
-            replica.take(&self.events());
+            let replica = self.replica();
             last = tables.iter().try_for_each(|table| replica.check(leader, table, table));
             (last.is_ok() || self.ending().is_some()).then_some(())
         });
         ensure!(self.ending().is_none(), "the consumer has ended: {:?}", self.ending());
-        last.and(is_over)
+        last.and(is_over)?;
+        let replica = self.replica();
+        tables.iter().try_for_each(|table| replica.check_arrivals(table))
     }
 
     /// Fails unless the consumer has needed one snapshot only, and its positions have only grown.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use quorate_e2e::Cluster;
 use serde_json::Value;
 
@@ -24,6 +24,8 @@ struct Table {
     has_key: bool,
     /// Only a table without a key has several rows of one identity.
     rows: BTreeMap<String, Vec<Value>>,
+    /// The number of events by `op`, since the table was last emptied.
+    events: BTreeMap<String, usize>,
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
@@ -56,7 +58,9 @@ impl Replica {
         items(&event["tables"]).for_each(|table| drop(self.tables.remove(text(table))));
         let table = self.tables.entry(text(&event["table"]).to_owned()).or_default();
         let old = ["old_key", "key", "before"].iter().find_map(|name| event.get(name));
-        match text(&event["op"]) {
+        let op = text(&event["op"]);
+        *table.events.entry(op.to_owned()).or_default() += 1;
+        match op {
             "schema" => table.reshape(event),
             "read" | "insert" => table.store(event["after"].clone()),
             "update" => {
@@ -66,9 +70,35 @@ impl Replica {
                 table.store(new);
             }
             "delete" => drop(old.and_then(|it| table.remove(it))),
-            "truncate" => table.rows.clear(),
+            "truncate" => {
+                table.rows.clear();
+                table.events.clear();
+            }
             _ => {}
         }
+    }
+
+    fn table(&self, name: &str) -> Option<&Table> {
+        self.tables.get(&format!("public.{name}"))
+    }
+
+    /// The number of a table's events with this `op`, since its last snapshot began.
+    pub(super) fn count(&self, table: &str, op: &str) -> usize {
+        self.table(table).and_then(|it| it.events.get(op)).copied().unwrap_or_default()
+    }
+
+    /// Fails unless each row has arrived exactly once. The final rows cannot show that, because a
+    /// later update or delete hides a lost insert, and a repeated one changes nothing.
+    pub(super) fn check_arrivals(&self, table: &str) -> Result<()> {
+        let rows = self.table(table).map_or(0, |it| it.rows.values().flatten().count());
+        let arrived = self.count(table, "read") + self.count(table, "insert");
+        let deleted = self.count(table, "delete");
+        ensure!(
+            arrived == rows + deleted,
+            "the consumer's public.{table} has {rows} rows after {arrived} reads and inserts, and \
+             {deleted} deletes"
+        );
+        Ok(())
     }
 
     /// Compares a table with PostgreSQL's own JSON of a table or a subquery.
@@ -139,3 +169,18 @@ impl Table {
 /// SQL for a text that PostgreSQL stores outside its row.
 pub(super) const LARGE: &str =
     "(SELECT string_agg(md5(random()::text), '') FROM generate_series(1, 100))";
+
+#[test]
+fn an_update_does_not_hide_a_lost_insert() -> Result<()> {
+    let row = serde_json::json!({ "id": 1 });
+    let event =
+        |op: &str| serde_json::json!({ "op": op, "table": "public.t", "key": row, "after": row });
+    let after = |ops: &[&str]| {
+        let mut replica = Replica::default();
+        ops.iter().for_each(|op| replica.apply(&event(op)));
+        replica.compare("public.t", vec![row.clone()], false).map(|()| replica)
+    };
+    after(&["insert", "update"])?.check_arrivals("t")?;
+    ensure!(after(&["update"])?.check_arrivals("t").is_err());
+    Ok(())
+}

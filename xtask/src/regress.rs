@@ -33,8 +33,7 @@ pub struct Regress {
     port: u16,
 }
 
-/// Tests that differ by design, and why. Any other difference is a defect, except in
-/// [`BY_CONNECTION`].
+/// Tests that differ by design, and why. Any other difference is a defect.
 const BY_DESIGN: [(&str, &str); 4] = [
     ("guc", "a shared connection shows other clients' settings and the gateway's statements"),
     ("stats", "PostgreSQL counts connections, which sessions share"),
@@ -42,9 +41,12 @@ const BY_DESIGN: [(&str, &str); 4] = [
     ("temp", "the demo's servers allow no prepared transactions"),
 ];
 
-/// Tests that list all prepared statements. They differ only if the pool gives them a connection on
-/// which the gateway has prepared its own.
-const BY_CONNECTION: [&str; 2] = ["prepare", "sysviews"];
+/// Tests that list all prepared statements. The pool may give them a connection on which the
+/// gateway has prepared its own, so they read [`OWN_STATEMENTS`] instead of [`ALL_STATEMENTS`].
+const LISTING: [&str; 2] = ["prepare", "sysviews"];
+const ALL_STATEMENTS: &str = "pg_prepared_statements";
+const OWN_STATEMENTS: &str =
+    "(SELECT * FROM pg_prepared_statements WHERE name <> 'quorate_xid') own";
 
 /// The version whose tests [`BY_DESIGN`] describes, and whose summary [`judge`] reads.
 const MAJOR: u32 = 15;
@@ -83,6 +85,7 @@ pub fn regress(options: &Regress) -> Result<()> {
     for dir in [&out, &out.join("results")] {
         fs::set_permissions(dir, Permissions::from_mode(0o777))?;
     }
+    hide_gateways_statement(&tests, &out)?;
     let at = |option: &str, path: &Path| format!("--{option}={}", path.display());
     let given = [
         tests.join("pg_regress").display().to_string(),
@@ -105,6 +108,21 @@ pub fn regress(options: &Regress) -> Result<()> {
             .context("pg_regress failed before its end")?;
     }
     judge(&summary, &diffs)
+}
+
+/// Copies the scripts of [`LISTING`] and their expected output, which repeats each query, to the
+/// output directory. pg_regress looks there first.
+fn hide_gateways_statement(tests: &Path, out: &Path) -> Result<()> {
+    for (folder, extension) in [("sql", "sql"), ("expected", "out")] {
+        fs::create_dir_all(out.join(folder))?;
+        for test in LISTING {
+            let file = format!("{folder}/{test}.{extension}");
+            let text = fs::read_to_string(tests.join(&file))
+                .with_context(|| format!("cannot read {file} in {}", tests.display()))?;
+            fs::write(out.join(&file), text.replace(ALL_STATEMENTS, OWN_STATEMENTS))?;
+        }
+    }
+    Ok(())
 }
 
 /// Turns off `hot_standby_feedback`, which the demo's fresh reads turn on. With it, a `VACUUM` right
@@ -170,8 +188,7 @@ fn make(source: &Path) -> Result<()> {
     run(&["sh", "-c", script, "sh", &dir], &[])
 }
 
-/// Prints a summary, and fails unless exactly the tests in [`BY_DESIGN`] differ, and any of those
-/// in [`BY_CONNECTION`].
+/// Prints a summary, and fails unless exactly the tests in [`BY_DESIGN`] differ.
 fn judge(summary: &str, diffs: &Path) -> Result<()> {
     let lines = || summary.lines().filter(|line| line.contains(" ... "));
     let name = |line: &str| {
@@ -183,13 +200,8 @@ fn judge(summary: &str, diffs: &Path) -> Result<()> {
     for (test, why) in BY_DESIGN.iter().filter(|(test, _)| failed.iter().any(|f| f == test)) {
         println!("  {test} differs by design: {why}");
     }
-    let (by_connection, others): (Vec<_>, Vec<_>) =
-        failed.iter().partition(|test| BY_CONNECTION.contains(&test.as_str()));
-    for test in by_connection {
-        println!("  {test} differs on a connection that has the gateway's prepared statements");
-    }
     let defects: Vec<_> =
-        others.into_iter().filter(|f| BY_DESIGN.iter().all(|(test, _)| test != f)).collect();
+        failed.iter().filter(|f| BY_DESIGN.iter().all(|(test, _)| test != f)).collect();
     ensure!(lines().count() > 0, "no test ran");
     ensure!(defects.is_empty(), "{defects:?} differ, which is a defect: see {}", diffs.display());
     let excused = BY_DESIGN.iter().map(|(test, _)| *test);
@@ -212,9 +224,6 @@ mod tests {
         let other = "     numeric                      ... FAILED     3073 ms\n";
         assert!(judge(&[ok, known].concat(), diffs).is_ok());
         assert!(judge(&[ok, known, other].concat(), diffs).is_err());
-        let by_connection = "     sysviews                     ... FAILED     3073 ms\n";
-        assert!(judge(&[ok, known, by_connection].concat(), diffs).is_ok());
-        assert!(judge(&[ok, known, by_connection, other].concat(), diffs).is_err());
         assert!(judge("", diffs).is_err());
     }
 }

@@ -10,7 +10,7 @@ const PROBES: [&str; 4] = ["env::var", "is_root()", "can_mount(", "is_available(
 const PROBE_DISTANCE: usize = 1;
 
 /// The numbers of the lines at which a test returns early. In a file of test code, a function that
-/// returns after a probe counts, too. Property tests may reject their input.
+/// returns after a probe counts, too.
 pub fn lines(text: &str, is_test_code: bool) -> Vec<usize> {
     let mut found = Vec::new();
     let mut end_of_test = None;
@@ -21,10 +21,9 @@ pub fn lines(text: &str, is_test_code: bool) -> Vec<usize> {
             continue;
         }
         let indent = line.len() - code.len();
-        let has_input = code.starts_with("fn ") && (code.contains(" in ") || code.ends_with('('));
         if code == "#[test]" || code.starts_with("#[tokio::test") {
             end_of_test = Some(indent);
-        } else if end_of_test == Some(indent) && (code == "}" || has_input) {
+        } else if end_of_test == Some(indent) && code == "}" {
             end_of_test = None;
         }
         if is_test_code && PROBES.iter().any(|probe| code.contains(probe)) {
@@ -49,6 +48,8 @@ mod tests {
         assert_eq!(lines(test, false), [3]);
         let test = "#[tokio::test]\nasync fn a() {\n    if b {\n    }\n    return;\n}";
         assert_eq!(lines(test, false), [5]);
+        let property = "#[test]\nfn a(n in 0..9) {\n    return Ok(());\n}";
+        assert_eq!(lines(property, false), [3]);
     }
 
     #[test]
@@ -63,7 +64,6 @@ mod tests {
         for text in [
             "#[test]\nfn a() {\n}\nfn b() {\n    return;\n}",
             "#[test]\nfn a() {\n    return Err(error);\n}",
-            "#[test]\nfn a(n in 0..9) {\n    return Ok(());\n}",
         ] {
             assert!(lines(text, true).is_empty(), "{text}");
         }

@@ -342,13 +342,26 @@ fn rule(plan: &Plan) -> Rule {
     Rule { generation: 1, cohort, policy }
 }
 
+/// Rejects a request that has no plan, so that it does not count as a case that has passed.
+fn assume_plan(request: &Request) -> Result<Plan, TestCaseError> {
+    plan(request).map_err(|error| TestCaseError::reject(error.to_string()))
+}
+
+const CASES: u32 = 2000;
+/// Many requests have too few zones or regions for their losses. A property fails beyond this.
+const REJECTS_MAX: u32 = 2 * CASES;
+
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: CASES,
+        max_global_rejects: REJECTS_MAX,
+        ..ProptestConfig::default()
+    })]
 
     /// After every planned loss, a majority of votes, an election and enough copies are possible.
     #[test]
     fn a_plan_survives_what_it_says(request in requests()) {
-        let Ok(plan) = plan(&request) else { return Ok(()) };
+        let plan = assume_plan(&request)?;
         let survive = request.survive.unwrap();
         prop_assert!(plan.votes.voters % 2 == 1);
         prop_assert_eq!(plan.document.validate(), vec![]);
@@ -369,7 +382,7 @@ proptest! {
     /// The remaining replicas can serve all reads, and no node that only reads is unnecessary.
     #[test]
     fn reads_are_carried_after_a_loss(request in requests()) {
-        let Ok(plan) = plan(&request) else { return Ok(()) };
+        let plan = assume_plan(&request)?;
         let (reads, usable) = (request.reads.unwrap(), plan.reads.usable);
         let kind = request.kind.unwrap();
         let losses = usize::from(request.losses.unwrap());
@@ -402,7 +415,8 @@ proptest! {
                 .collect(),
             ..request.clone()
         };
-        let (Ok(fast), Ok(slow)) = (plan(&request), plan(&slower)) else { return Ok(()) };
+        let fast = assume_plan(&request)?;
+        let slow = assume_plan(&slower)?;
         for (fast, slow) in fast.commits.costs.iter().zip(&slow.commits.costs) {
             prop_assert!(fast.added <= slow.added);
             prop_assert!(fast.added_after_loss <= slow.added_after_loss);

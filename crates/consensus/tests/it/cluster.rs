@@ -1,8 +1,9 @@
 //! Replication, reads and what an answer means.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorate_consensus::{Compaction, Error, Kind, Retry};
+use tokio::time::Instant;
 
 use crate::harness::{Cluster, Put, id, put, until};
 
@@ -117,20 +118,19 @@ async fn a_node_that_was_away_for_long_comes_back_through_a_snapshot() {
     cluster.agree(0..100).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+/// In virtual time, which passes only while every task waits for a timer.
+#[tokio::test(start_paused = true)]
 async fn a_peer_that_hangs_delays_nobody() {
     let cluster = Cluster::of(3).await;
     let leader = cluster.leader().await;
     let hung = cluster.follower(leader);
     cluster.hang(hung);
-    // Waiting for the peer would cost each a request's deadline, which is at least a second.
-    let mut slow = 0;
+    let hung_at = Instant::now();
     for number in 0..20 {
-        let start = Instant::now();
         cluster.nodes[&leader].propose(put(number)).await.unwrap();
-        slow += usize::from(start.elapsed() > Duration::from_millis(800));
+        assert_eq!(hung_at.elapsed(), Duration::ZERO, "proposal {number} has waited for a timer");
     }
-    assert!(slow < 10, "{slow} of 20 proposals took more than 800 ms");
+    assert!(cluster.nodes[&hung].state().puts.is_empty(), "the peer did not hang");
     cluster.heal();
     cluster.agree(0..20).await;
 }

@@ -395,7 +395,7 @@ proptest! {
         events in proptest::collection::vec(event(), 5..60), keep_days in 1u16..6, part in 0.0..1.0f64,
     ) {
         let mut archive = after(&events);
-        let Ok(removals) = archive.retain(keep_days) else { return Ok(()) };
+        let removals = archive.retain(keep_days).map_err(|it| TestCaseError::reject(it.sentence))?;
         let before = archive.listing();
         let first = archive.now.saturating_sub(u64::from(keep_days) * DAY);
         let moments: Vec<WallMillis> = (first..=archive.now)

@@ -406,7 +406,7 @@ fn found(cluster: &Cluster) -> u64 {
 }
 
 #[test]
-fn an_answer_of_a_dying_server_acknowledges_nothing() -> Result<()> {
+fn only_surviving_commits_of_a_dying_server_are_acknowledged() -> Result<()> {
     let scenario = Scenario::new(
         "a statement of the extended protocol waits for copies of its commit when its server is \
          stopped: the server then sends the answers that it held back, and the client must not \

@@ -46,7 +46,7 @@ const BY_DESIGN: [(&str, &str); 4] = [
 const LISTING: [&str; 2] = ["prepare", "sysviews"];
 const ALL_STATEMENTS: &str = "pg_prepared_statements";
 const OWN_STATEMENTS: &str =
-    "(SELECT * FROM pg_prepared_statements WHERE name <> 'quorate_xid') own";
+    "(SELECT * FROM pg_prepared_statements WHERE name !~ '^quorate_(xid|inspect_)') own";
 
 /// The version whose tests [`BY_DESIGN`] describes, and whose summary [`judge`] reads.
 const MAJOR: u32 = 15;

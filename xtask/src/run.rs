@@ -61,10 +61,10 @@ impl Bench {
         postgresql()?;
         let is = |names: &[&str]| args.first().is_some_and(|name| names.contains(&name.as_str()));
         let has = |option| args.iter().any(|arg| arg.split('=').next() == Some(option));
-        if is(&["gateway", "reads", "stack"]) && !has("--pgbouncer") {
+        if is(&["gateway", "cost", "reads", "stack"]) && !has("--pgbouncer") {
             pgbouncer()?;
         }
-        if is(&["gateway", "reads", "stack", "size"]) || has("--cases") {
+        if is(&["gateway", "cost", "reads", "stack", "size"]) || has("--cases") {
             postgis()?;
         }
         if is(&["stack"]) || has("--patroni") {

@@ -223,9 +223,15 @@ pub const CALL_READ_MAX: usize = 2_000;
 /// them after the code has run; with more, it pins the client.
 pub const SETTINGS_IN_CODE_MAX: usize = 64;
 
-/// A client that a free connection suits passes others that came at most this many milliseconds earlier.
-/// That is about ten times as long as opening a connection takes.
+/// A client that a free connection suits passes others that came earlier by at most the time of this many
+/// logins.
+pub const OVERTAKE_LOGINS: u64 = 20;
+
+/// The least such time.
 pub const OVERTAKE_MS: u64 = 50;
+
+/// The longest such time, so that one blocked login does not suspend the queue's order.
+pub const OVERTAKE_MS_MAX: u64 = 1000;
 
 /// Verified states of settings that an account remembers. With more, it forgets all.
 pub const SETTINGS_DIGESTS_MAX: usize = 4_096;

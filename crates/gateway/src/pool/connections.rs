@@ -61,6 +61,8 @@ pub(crate) struct Pool {
     logging_in: RefCell<VecDeque<Rc<Waiter>>>,
     /// Slow logins, also those whose clients have got other connections.
     pub(crate) slow_logins: Cell<usize>,
+    /// How long it took to open the last connection.
+    login_ms: Cell<u64>,
     pub(crate) node: NodeId,
     /// How long clients waited.
     pub(crate) queue: Histogram,
@@ -72,6 +74,8 @@ pub(crate) struct Pool {
 /// One of the connections that a pool may have. When it is dropped, the next client gets its turn.
 pub(crate) struct Place {
     pool: Rc<Pool>,
+    /// When it was given out for a new connection.
+    since: Instant,
     made: bool,
     tenure: Tenure,
 }
@@ -79,7 +83,7 @@ pub(crate) struct Place {
 impl Place {
     fn new(pool: &Rc<Pool>) -> Self {
         pool.open.set(pool.open.get() + 1);
-        Self { pool: Rc::clone(pool), made: false, tenure: Tenure::Shared }
+        Self { pool: Rc::clone(pool), since: Instant::now(), made: false, tenure: Tenure::Shared }
     }
 
     /// The pool that it belongs to.
@@ -90,6 +94,7 @@ impl Place {
     /// Gives the place to a connection that was opened.
     pub(crate) fn fill(mut self, server: &mut Server) {
         self.made = true;
+        self.pool.login_ms.set(u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX));
         self.pool.made.set(self.pool.made.get() + 1);
         server.place = Some(self);
     }
@@ -97,6 +102,7 @@ impl Place {
     /// Closes a connection, and keeps its place for another one.
     fn of_closed(mut server: Box<Server>) -> Option<Self> {
         let mut place = server.place.take()?;
+        place.since = Instant::now();
         place.made = false;
         place.pool.made.update(|made| made.saturating_sub(1));
         Some(place)

@@ -218,7 +218,7 @@ impl TransactionState {
             }
         }
         // `SELECT INTO` is the only plain statement that the analysis is not trusted for.
-        if !is_plain || !script.returns_rows && !statements::is_dml(script.first) {
+        if !is_plain || script.changes && !statements::is_dml(script.first) {
             self.effects.is_untrusted =
                 self.effects.is_untrusted || trust::is_untrusted((script, sql), context);
         }

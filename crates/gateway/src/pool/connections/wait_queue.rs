@@ -166,11 +166,17 @@ impl Pool {
             waiting.pop_front();
         }
         let latest = match self.may_replace() {
-            true => waiting.front()?.turn + limits::OVERTAKE_MS,
+            true => waiting.front()?.turn + self.overtake_ms(),
             false => u64::MAX,
         };
         let at = waiting.iter().take_while(|waiter| waiter.turn <= latest).position(is_suited)?;
         waiting.remove(at)
+    }
+
+    /// A busy host or a distant server makes logins dearer, and so worth a longer wait.
+    fn overtake_ms(&self) -> u64 {
+        let wanted = self.login_ms.get().saturating_mul(limits::OVERTAKE_LOGINS);
+        wanted.clamp(limits::OVERTAKE_MS, limits::OVERTAKE_MS_MAX)
     }
 
     /// Records the end of a slow login, which the clients behind it may have waited for.

@@ -122,6 +122,10 @@ impl Attack {
                     lived_in::configure(new)?;
                     LivedIn::new(TENANTS).create(new.node("n1")?.gateway(), new.login())?;
                 }
+                if self.without_fsync {
+                    // Quorate flushes the standbys' tails itself, and they would keep the rows.
+                    new.command_until_done("n1", &["config", "set", "overlap_flush", "false"])?;
+                }
                 for (setting, value) in &self.settings {
                     new.command_until_done("n1", &["config", "set", setting, value])?;
                 }

@@ -59,7 +59,7 @@ pub fn explain(status: &ClusterStatus, document: &Document) -> Explanation {
     let own = Explanation {
         writes: writes(status, document),
         copies: copies(status, document),
-        reads: reads(status, document),
+        reads: reads(status, document) + &implied_level(document),
         failure: failure(status, document),
         backups: backups(status),
         region: status.region.as_ref().map(|it| region::explain(it, &document.regions)),
@@ -429,6 +429,16 @@ fn worries(status: &ClusterStatus, document: &Document) -> Vec<String> {
     }
     worries.extend(document.gateway.weakened_promises());
     worries
+}
+
+/// A further sentence, if `read_from` implies a weaker level than the document shows.
+fn implied_level(document: &Document) -> String {
+    let pool = document.gateway.default_pool();
+    let (level, stated) = (pool.consistency.as_str(), pool.lowered_from.map(Consistency::as_str));
+    let sentence = |stated| {
+        format!(" gateway.read_from implies the consistency level {level} instead of {stated}.")
+    };
+    stated.map(sentence).unwrap_or_default()
 }
 
 /// The standbys that stream from the writer.

@@ -161,6 +161,8 @@ pub(crate) struct Exchange {
     /// Parameters that return to the client's login values, and the messages that report this. The
     /// server itself returns to its own defaults, and gets the client's values before its next use.
     pub(crate) back: Vec<(Box<[u8]>, Bytes)>,
+    /// The client has got one of the server's own reports, which the clean-up may have to correct.
+    pub(crate) has_reported: bool,
     /// The process ID of the server's backend, and the one that the client was given.
     pub(crate) pids: (i32, i32),
     /// The number of statements in the client's last simple query.
@@ -195,6 +197,7 @@ impl Default for Exchange {
             only_reads: None,
             full: None,
             back: Vec::new(),
+            has_reported: false,
             pids: (0, 0),
             query_statements: 0,
             changed_rows: 0,
@@ -430,7 +433,9 @@ impl Exchange {
                 let name = self.parameter(seen.unwrap_or_default())?;
                 let back = self.back.iter().position(|(of, _)| !ours && **of == *name);
                 self.instead = back.map(|at| self.back.swap_remove(at).1);
-                return Ok(!ours && self.instead.is_none());
+                let is_passed = !ours && self.instead.is_none();
+                self.has_reported |= is_passed;
+                return Ok(is_passed);
             }
             POSITION => {
                 self.take_position(seen.unwrap_or_default());

@@ -12,7 +12,7 @@ use crate::limits;
 use crate::pool::sequence_values::Drawn;
 use crate::pool::server::{Answer, Gone, Part, Server, Unnamed};
 use crate::protocol::commit_floor;
-use crate::protocol::settings::{TOKEN, put_literal};
+use crate::protocol::settings::{Settings, TOKEN, put_literal};
 use crate::routing::{monotonic_reads, read_only};
 use crate::session::catalog_changes;
 use crate::session::inspection::{self, fitting, put_len};
@@ -249,10 +249,10 @@ pub(crate) async fn learn(
     let back = changed.names().filter(|name| changed.was_reset(name));
     let back: Vec<_> =
         back.filter(|n| *took_effect && client.lacks_login_value(server, n)).collect();
-    // Code may have reset these. They stay out of the startup packet, so PostgreSQL then shows no value.
-    let suspected = changed.names().filter(|it| *it != TOKEN && changed.is_only_suspected(it));
-    let mut emptied: Vec<_> = suspected.filter(|it| client.lacks_login_value(server, it)).collect();
-    emptied.retain(|name| !is_blank(client, name));
+    let others = changed.names().filter(|name| *name != TOKEN && !changed.was_reset(name));
+    let others: Vec<_> = others.filter(|name| client.lacks_login_value(server, name)).collect();
+    let before = Rc::clone(&client.settings);
+    let has_reported = std::mem::take(&mut server.exchange.has_reported);
     let mut made_again = Vec::new();
     for some in names.chunks(limits::SETTINGS_MAX) {
         let answer = ask(server, some, &back).await?;
@@ -290,17 +290,12 @@ pub(crate) async fn learn(
         let back: Vec<_> = back.into_iter().filter(|name| !is_made_again(name)).collect();
         let values = back.iter().map(|name| (*name, startup.get(name)));
         client.settings = client.settings.with(values);
-        if *was_block {
+        if *was_block || has_reported {
             let told = reset_parameters(client, server, &back);
             client.end.out.extend(told);
         }
     }
-    emptied.retain(|name| is_blank(client, name));
-    if !emptied.is_empty() {
-        client.settings = client.settings.with(emptied.iter().map(|it| (*it, startup.get(it))));
-        let told = reset_parameters(client, server, &emptied);
-        client.end.out.extend(told);
-    }
+    Box::pin(undo_resets_by_code(client, server, others, changed, &before)).await?;
     if encoding.is_some_and(|before| before != client.encoding()) {
         // The other settings are known in the old encoding.
         client.pin(Pin::Setting);
@@ -314,8 +309,35 @@ pub(crate) async fn learn(
     Ok(())
 }
 
-fn is_blank(client: &Client, name: &[u8]) -> bool {
-    client.settings.get(name).is_none_or(<[u8]>::is_empty)
+/// Brings back the login's values of those settings that code has reset. They stay out of the startup
+/// packet, so PostgreSQL then shows no value.
+async fn undo_resets_by_code(
+    client: &mut Client,
+    server: &mut Server,
+    mut names: Vec<&[u8]>,
+    changed: &ChangedSettings,
+    before: &Settings,
+) -> Result<(), Gone> {
+    let is_blank =
+        |settings: &Settings, name: &[u8]| settings.get(name).is_none_or(<[u8]>::is_empty);
+    names.retain(|name| is_blank(&client.settings, name));
+    if names.is_empty() {
+        return Ok(());
+    }
+    let answer = ask(server, &[b"application_name"], &names).await?;
+    let made = answer.column(0, 1).unwrap_or_default();
+    // The client may itself have chosen the empty value.
+    let is_chosen = |name: &[u8], made: &[u8]| match made.strip_prefix(b"?") {
+        Some(hidden) => hidden == name && !changed.is_only_suspected(name),
+        None => made == name,
+    };
+    names.retain(|name| !made.split(|b| *b == b',').any(|made| is_chosen(name, made)));
+    names.retain(|name| !name.contains(&b'.') || !is_blank(before, name));
+    let values = names.iter().map(|name| (*name, client.login.settings.get(name)));
+    client.settings = client.settings.with(values);
+    let told = reset_parameters(client, server, &names);
+    client.end.out.extend(told);
+    Ok(())
 }
 
 /// The ParameterStatus messages for login settings that a block or code has reset. Until now the client has

@@ -80,7 +80,8 @@ async fn a_reset_by_code_keeps_the_name_and_the_level(mode: Mode) -> Result<()> 
     let mut raw = login(&door, "-c application_name=batch -c quorate.consistency=strong").await?;
     let shown = "SELECT concat_ws(' ', current_setting('application_name'), \
                  current_setting('quorate.consistency'))";
-    for sql in ["SELECT clean()", "DO 'BEGIN RESET ALL; END'", "DO 'BEGIN RESET ALL; END'"] {
+    let renamed = "BEGIN; SET application_name = other; SELECT clean(); COMMIT";
+    for sql in ["SELECT clean()", "DO 'BEGIN RESET ALL; END'", "SELECT clean()", renamed] {
         raw.ask(sql).await?.ok();
         assert_eq!(raw.value(shown).await?, "batch strong", "{sql}");
     }

@@ -51,7 +51,7 @@ pub(super) fn compare(
     let expected = plain.play(&case, &[])?;
     for exchange in expected.iter().flatten() {
         // The table of a `SECURITY DEFINER` function belongs to that function's owner.
-        let may_fail = exchange.message.to_string().contains("DROP TABLE scratch");
+        let may_fail = exchange.to_string().contains("must be owner of table scratch");
         let is_mistake = MISTAKES.contains(&&exchange.answer.code()[..]) && !may_fail;
         ensure!(!is_mistake, "correct the generator: {}  ->  {exchange}", exchange.message);
     }

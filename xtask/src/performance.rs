@@ -21,7 +21,7 @@ const PAGE: &str = "docs/reference/performance.md";
 const CHART: &str = "failover.svg";
 
 /// Each step's name in the page, and its words after `cargo xtask bench`.
-const STEPS: [(&str, &str); 9] = [
+const STEPS: [(&str, &str); 10] = [
     (
         "stack",
         "stack --scale 10 --seconds 2 --only select-1,insert-1,tpcb \
@@ -45,6 +45,7 @@ const STEPS: [(&str, &str); 9] = [
         "gateway --scale 5 --seconds 2 --only-proxies \
          --only simple-16,extended-16,insert-16,postgis,set-config-16",
     ),
+    ("cost", "cost"),
     ("reads", "reads --scale 5 --seconds 2"),
     ("idle", "idle --seconds 20"),
     ("lag", "lag --seconds 10"),

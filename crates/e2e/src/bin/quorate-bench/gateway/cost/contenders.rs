@@ -12,7 +12,7 @@ pub(super) struct Contender<'a> {
     pub(super) rig: &'a Rig,
     pub(super) route: Route,
     pub(super) database: &'static str,
-    /// In the case `tenants`, all clients log in with the first tenant's `search_path`.
+    /// In the cases with tenants, all clients log in with the first tenant's `search_path`.
     pub(super) has_equal_logins: bool,
 }
 
@@ -31,7 +31,7 @@ pub(super) fn of<'a>(
             vec![gateway(rig, "Quorate"), pgbouncer("PgBouncer")]
         }
         // PgBouncer 1.18 rejects `search_path` as a startup parameter.
-        Case::Tenants => vec![
+        Case::Tenants | Case::Blocks => vec![
             gateway(rig, "Quorate"),
             Contender { has_equal_logins: true, ..gateway(rig, "Quorate, equal parameters") },
         ],

@@ -72,6 +72,8 @@ enum Case {
     Locks,
     /// 200 clients, each with its own `search_path`, take turns with selects.
     Tenants,
+    /// The same with each select in a transaction block, which counts as one statement.
+    Blocks,
     /// Selects by key in the pool mode `direct`, beside PgBouncer's session mode.
     Direct,
 }
@@ -179,6 +181,10 @@ impl Options {
 }
 
 impl Case {
+    fn has_tenants(self) -> bool {
+        matches!(self, Self::Tenants | Self::Blocks)
+    }
+
     fn name(self) -> String {
         format!("{self:?}").to_lowercase()
     }

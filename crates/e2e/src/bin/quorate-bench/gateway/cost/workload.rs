@@ -18,6 +18,9 @@ const TENANT_ROWS: u64 = 100;
 /// Rows of `pgbench_accounts` at scale 1.
 const ACCOUNTS: u64 = 100_000;
 
+/// Returns the tenant whose schema the server has used.
+const NOTE: &str = "SELECT tenant FROM notes WHERE id = $1";
+
 /// The trigger's statement is known only when it runs, so a gateway cannot tell what it reaches.
 const HISTORY: &str = "
 CREATE TABLE payments (id int);
@@ -71,12 +74,12 @@ impl Clients {
         let login = Login { user: USER.into(), password: PASSWORD.into(), database };
         // PgBouncer returns to the connection that has the lock only while it has one client.
         let threads = if case == Case::Locks { 1 } else { threads };
-        let count = if case == Case::Tenants { TENANTS } else { threads };
+        let count = if case.has_tenants() { TENANTS } else { threads };
         let open = |number| {
             let tenant = if contender.has_equal_logins { 1 } else { number };
             let schema = schema(tenant);
             let path = [("search_path", &schema[..])];
-            let parameters = if case == Case::Tenants { &path[..] } else { &[] };
+            let parameters = if case.has_tenants() { &path[..] } else { &[] };
             Ok((Session::with(address, &login, parameters)?, tenant))
         };
         let worker = |first: u32| {
@@ -112,8 +115,11 @@ impl Worker {
         self.turns += 1;
         let next = self.turns % self.sessions.len();
         let (session, tenant) = &mut self.sessions[next];
-        let rows = if self.case == Case::Tenants { TENANT_ROWS } else { ACCOUNTS };
+        let rows = if self.case.has_tenants() { TENANT_ROWS } else { ACCOUNTS };
         let key = self.random.between(1, rows).to_string();
+        if self.case == Case::Blocks {
+            session.simple("BEGIN")?.ok()?;
+        }
         let mut expect = |sql: &str, wanted: &str| {
             let answer = unnamed(session, sql, &key).with_context(|| sql.to_owned())?;
             let got = answer.value().or_else(|| answer.tags().pop());
@@ -129,7 +135,11 @@ impl Worker {
                 let lock = expect("SELECT pg_advisory_lock($1)", "")?;
                 Ok(lock + expect("SELECT pg_advisory_unlock($1)", "t")?)
             }
-            Case::Tenants => expect("SELECT tenant FROM notes WHERE id = $1", &tenant.to_string()),
+            Case::Tenants => expect(NOTE, &tenant.to_string()),
+            Case::Blocks => {
+                expect(NOTE, &tenant.to_string())?;
+                session.simple("COMMIT")?.ok().map(|_| 1)
+            }
         }
     }
 }

@@ -12,10 +12,13 @@ use foldhash::quality::RandomState;
 
 use crate::limits;
 
+/// The setting `server_version`.
+type ServerVersion = Box<[u8]>;
+
 #[derive(Default)]
 pub(crate) struct Digests {
     /// A version of PostgreSQL, and the settings that its sessions can change, with commas between.
-    pub(crate) names: Option<(Box<[u8]>, Rc<[u8]>)>,
+    pub(crate) names: Option<(ServerVersion, Rc<[u8]>)>,
     /// The role may not read one of the settings, so every inspection lists them.
     pub(crate) is_refused: bool,
     verified: HashSet<u64>,

@@ -100,6 +100,11 @@ impl Holdback {
         };
     }
 
+    /// Whether a write's command tag is held until the ReadyForQuery that follows its commit.
+    pub(crate) fn awaits_commit(&self) -> bool {
+        matches!(self.holds, Holds::UntilCommit | Holds::Rows | Holds::Tag)
+    }
+
     /// Whether the server's bytes may go to the client as they come.
     pub(crate) fn is_transparent(&self) -> bool {
         self.holds == Holds::Nothing && self.answer.is_empty()

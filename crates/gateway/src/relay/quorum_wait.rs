@@ -127,7 +127,7 @@ impl QuorumWait {
     ) -> bool {
         client.transaction.may_change_data()
             && self.may_commit_alone(worker, client, server, answer)
-            && server.exchange.reports_success(answer)
+            && server.exchange.reports_success(answer, client.holdback.awaits_commit())
     }
 
     fn may_commit_alone(

@@ -13,6 +13,7 @@ in_both_modes! {
     an_ended_wait_holds_reads_and_notifications
     what_the_gateway_cannot_read_waits_for_a_quorum
     a_write_after_the_query_for_the_id_waits_for_a_quorum
+    a_single_write_waits_for_a_quorum_after_its_commit
     ordinary_statements_wait_only_in_postgresql
     a_lowered_value_reaches_no_later_transaction
     the_token_leaves_the_protocol_as_it_was
@@ -187,6 +188,22 @@ async fn a_write_after_the_query_for_the_id_waits_for_a_quorum(mode: Mode) -> Re
     }
     assert!(early.is_empty(), "acknowledged without a quorum: {early:?}");
     assert_eq!(door.value(COUNT).await?, "2");
+    Ok(())
+}
+
+async fn a_single_write_waits_for_a_quorum_after_its_commit(mode: Mode) -> Result<()> {
+    let (door, mut raw) = with_table(mode).await?;
+    // The commit takes long enough for the command tag to arrive by itself.
+    let trigger = "CREATE FUNCTION hurry() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+        PERFORM pg_sleep(0.05); SET LOCAL synchronous_commit = off; RETURN NULL; END $$; \
+        CREATE CONSTRAINT TRIGGER hurry AFTER INSERT ON t INITIALLY DEFERRED \
+        FOR EACH ROW EXECUTE FUNCTION hurry()";
+    door.define(trigger).await?;
+    door.cluster.replicated.send_replace(None);
+    raw.say(Say::new().statement(INSERT).sync()).await?;
+    assert!(raw.is_silent().await);
+    door.cluster.replicated.send_replace(Some(true));
+    assert_eq!(raw.answer().await?.ok().commands, ["INSERT 0 1"]);
     Ok(())
 }
 

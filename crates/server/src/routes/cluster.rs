@@ -167,13 +167,13 @@ pub(crate) async fn hand_over(api: &Api, ask: SwitchoverRequest) -> Reply<Switch
         if !allow_unfit {
             return Err(refuse_unfit(unfit));
         }
-        propose(api, Change::AllowUnfit { term: status.term.next() }).await?;
+        Box::pin(propose(api, Change::AllowUnfit { term: status.term.next() })).await?;
     }
     if best.is_none() {
         return Err(refused("no standby can take over now: `quorate status` shows the reasons"));
     }
     let term = status.term;
-    match api.node.propose(Change::PlanSwitchover { term, target: to }).await {
+    match Box::pin(api.node.propose(Change::PlanSwitchover { term, target: to })).await {
         Ok(Answer::Done) => {}
         Ok(Answer::Refused { because }) => return Err(refused(because)),
         // The switchover may have begun although the answer timed out.

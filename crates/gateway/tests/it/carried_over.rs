@@ -220,10 +220,12 @@ async fn a_write_without_an_id_needs_the_end_of_its_process(mode: Mode) -> Resul
 
 async fn a_cancelled_request_does_not_begin_again(mode: Mode) -> Result<()> {
     let (door, admin) = open(mode).await?;
-    // Like a process that hangs, this code survives the cancel request.
+    // Like a process that hangs, this code survives the cancel request. The postmaster signals both the
+    // process and its group, so the request can arrive twice.
     door.define(
-        "CREATE FUNCTION stubborn() RETURNS int STABLE LANGUAGE plpgsql AS $$ BEGIN \
+        "CREATE FUNCTION stubborn() RETURNS int STABLE LANGUAGE plpgsql AS $$ BEGIN BEGIN \
          PERFORM FROM door; RETURN 1; \
+         EXCEPTION WHEN query_canceled THEN PERFORM FROM second_door; RETURN 1; END; \
          EXCEPTION WHEN query_canceled THEN PERFORM FROM second_door; RETURN 1; END $$; \
          CREATE TABLE second_door ()",
     )

@@ -119,7 +119,7 @@ impl Catalog {
     pub(crate) fn with_unknown(&self, mut reach: Reach) -> Reach {
         if reach.contains(Reach::ANY_FUNCTION) {
             let unlisted = Reach::UNLISTED | Reach::SUSPECTED;
-            reach |= (self.get(Kind::AnyFunction.node()) & unlisted).suspected();
+            reach |= self.get(Kind::AnyFunction.node()) & unlisted;
         }
         // Pins on mere suspicion would use up the server's connections.
         let needs_proof = Reach::UNLISTED

@@ -50,7 +50,7 @@ bitflags::bitflags! {
         const RUNS_TEXT = 1 << 19;
         /// Puts together the name of a function.
         const ANY_FUNCTION = 1 << 20;
-        /// May leave state as [`Reach::OPAQUE`] does, but only a string or a computed name suggests it.
+        /// May leave state as [`Reach::OPAQUE`] does, but only a string suggests it.
         const SUSPECTED = 1 << 21;
         /// Changes any setting, if only for its transaction. That may be a reset.
         const CONFIGURES = 1 << 22;

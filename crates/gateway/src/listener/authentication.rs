@@ -12,7 +12,8 @@ use quorate_wire::frame;
 use quorate_wire::scram::{Exchange, NONCE};
 use quorate_wire::verifier::{ITERATIONS, Verifier};
 
-use crate::listener::startup::{Hello, Refused};
+use crate::listener::refusal::Refused;
+use crate::listener::startup::Hello;
 use crate::net::buffered_socket::Io;
 use crate::session::wal_client;
 use crate::worker::connect_privilege;

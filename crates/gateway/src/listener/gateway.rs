@@ -13,6 +13,7 @@ use crate::client::sequences;
 use crate::listener::accept;
 use crate::listener::meter::Meter;
 use crate::listener::port::Port;
+use crate::listener::refusal;
 use crate::listener::startup::{self, Entrance, Replicating, Visitor};
 use crate::metrics::counters::Metrics;
 use crate::net::address::Shown;
@@ -271,7 +272,7 @@ pub(crate) async fn client(
             sequences::leaves(&client);
             drop(place);
             if let End::Error(report) = end {
-                Box::pin(startup::say(&mut client.end, &report)).await;
+                Box::pin(refusal::say(&mut client.end, &report)).await;
             }
         }
         // Boxed, so that ordinary clients need no memory for it.
@@ -282,8 +283,8 @@ pub(crate) async fn client(
             let last = Box::pin(direct::serve(&worker, &mut login)).await;
             drop(place);
             match last {
-                Some(report) => Box::pin(startup::say(&mut login.end, &report)).await,
-                None => Box::pin(startup::close(&mut login.end)).await,
+                Some(report) => Box::pin(refusal::say(&mut login.end, &report)).await,
+                None => Box::pin(refusal::close(&mut login.end)).await,
             }
         }
         Visitor::Console(console) => {
@@ -292,7 +293,7 @@ pub(crate) async fn client(
                 console::serve(&worker, &shared, &mut end, &handle, access).await;
                 drop(place);
                 if handle.terminated.get() {
-                    startup::say(&mut end, &cut_off::last_word(&worker, &handle)).await;
+                    refusal::say(&mut end, &cut_off::last_word(&worker, &handle)).await;
                 }
             })
             .await;
@@ -309,6 +310,6 @@ async fn replicating(
     let said = wal_client::serve((worker, shared), &mut end, &handle, (&packet[..], &key)).await;
     drop(place);
     if let Some(report) = said {
-        startup::say(&mut end, &report).await;
+        refusal::say(&mut end, &report).await;
     }
 }

@@ -10,7 +10,7 @@ use quorate_wire::backend::Report;
 
 use crate::error::fatal;
 use crate::limits;
-use crate::listener::startup::Refused;
+use crate::listener::refusal::Refused;
 use crate::pool::account::Account;
 use crate::pool::demand::{Demand, Fit};
 use crate::pool::logins::{How, Known, check_floor};

@@ -8,6 +8,7 @@ pub(crate) mod login_settings;
 pub(crate) mod meter;
 pub(crate) mod port;
 pub mod proxy;
+mod refusal;
 pub(crate) mod startup;
 mod subject;
 

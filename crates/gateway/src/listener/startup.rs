@@ -16,6 +16,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::client::Client;
 use crate::listener::direct_login::{self, Applicant};
+use crate::listener::refusal::{Refused, close, say};
 use crate::listener::subject::Subject;
 use crate::listener::{authentication, login_settings, pass_over};
 use crate::metrics::counters::count;
@@ -184,58 +185,6 @@ pub(crate) async fn reject(shared: &Shared, io: Io, address: SocketAddr, report:
 fn as_one_line(text: &str) -> String {
     let one = |c: char| if c.is_control() { ' ' } else { c };
     text.chars().take(limits::LOGGED_MAX).map(one).collect()
-}
-
-/// Why a login failed.
-pub(crate) enum Refused {
-    /// The client gets this error.
-    Report(Box<Report>),
-    /// The same for a client that wants another gateway, which is not worth a line in the log.
-    PassedOver(Box<Report>),
-    /// The connection failed.
-    Broken(Error),
-}
-
-impl From<Report> for Refused {
-    fn from(report: Report) -> Self {
-        Refused::Report(Box::new(report))
-    }
-}
-
-impl From<Box<Report>> for Refused {
-    fn from(report: Box<Report>) -> Self {
-        Refused::Report(report)
-    }
-}
-
-/// Sends a final error, if the client still reads, and closes the connection.
-pub(crate) async fn say(end: &mut End, report: &Report) {
-    end.out.put_slice(&report.encode());
-    let said = async {
-        end.drain().await?;
-        std::future::poll_fn(|cx| end.io.poll_shutdown(cx)).await?;
-        // If the client's bytes were unread, the kernel would reset the connection, and the client
-        // might never see the error.
-        while end.fill().await? > 0 {
-            end.stash.clear();
-        }
-        std::io::Result::Ok(())
-    };
-    if !matches!(timeout(limits::GOODBYE_WAIT, said).await, Ok(Ok(()))) {
-        tracing::debug!(code = report.code, "a client disconnected before getting its last error");
-    }
-}
-
-/// Closes the connection as PostgreSQL does: over TLS, with a close_notify alert. Without this,
-/// libpq reports its cancel request as failed.
-pub(super) async fn close(end: &mut End) {
-    let closing = async {
-        end.drain().await?;
-        std::future::poll_fn(|cx| end.io.poll_shutdown(cx)).await
-    };
-    if !matches!(timeout(limits::GOODBYE_WAIT, closing).await, Ok(Ok(()))) {
-        tracing::debug!("a client disconnected before the gateway closed its connection");
-    }
 }
 
 /// Reads packets until one shows what the client wants.

@@ -102,9 +102,14 @@ fn lowered_level(path: &str, pool: &Pool) -> Option<String> {
         Some(_) => "only_reads".to_owned(),
         None => format!("read_from = {}", pool.read_from.as_str()),
     };
+    // `config set` cannot address a rule.
+    let remedy = match path {
+        "gateway" => "Set gateway.consistency",
+        _ => "Add consistency to that rule",
+    };
     Some(format!(
         "{path}.{cause} implies the consistency level {} instead of {stated}, so reads can miss \
-         other sessions' commits. Set {path}.consistency to choose the level yourself",
+         other sessions' commits. {remedy} to choose the level yourself",
         pool.consistency.as_str()
     ))
 }
@@ -147,7 +152,7 @@ mod tests {
         );
         expect![[r#"
             gateway.read_from = nearest implies the consistency level read_your_writes instead of strong, so reads can miss other sessions' commits. Set gateway.consistency to choose the level yourself
-            gateway.pools[1].only_reads implies the consistency level read_your_writes instead of strong, so reads can miss other sessions' commits. Set gateway.pools[1].consistency to choose the level yourself
+            gateway.pools[1].only_reads implies the consistency level read_your_writes instead of strong, so reads can miss other sessions' commits. Add consistency to that rule to choose the level yourself
             clients in the mode direct (gateway.pools[3]) can lower synchronous_commit, and a failover may then lose their commits"#]].assert_eq(&gateway.weakened_promises().join("\n"));
     }
 

@@ -41,6 +41,7 @@ mod failback;
 mod follow;
 mod from_archive;
 mod full_disk;
+mod game_day;
 mod gateway;
 mod gateway_logins;
 mod gateway_settings;

@@ -384,7 +384,8 @@ impl Looker {
         let mut dropped = false;
         for slot in ending(&state.slots, slots) {
             let name = &slot.name;
-            match timeout(SLOT_END_WAIT, self.database.admin.end_slot(name)).await {
+            let resumes = state.slots.get(name).and_then(|record| record.gap.as_ref()?.resumes);
+            match timeout(SLOT_END_WAIT, self.database.admin.end_slot_before(name, resumes)).await {
                 Ok(Ok(SlotEnded::Dropped)) => {
                     tracing::warn!(slot = name, "dropped a slot");
                     dropped = true;

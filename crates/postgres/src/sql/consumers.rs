@@ -116,7 +116,16 @@ impl Admin {
     /// # Errors
     /// [`Error::Connect`], [`Error::Sql`] (when the reader returned before the drop).
     pub async fn end_slot(&self, name: &str) -> Result<Ended, Error> {
-        let name = literal(name);
+        self.end_slot_before(name, None).await
+    }
+
+    /// The same, but spares a slot that begins at `resumes` or later: its owner has created it again.
+    ///
+    /// # Errors
+    /// As [`Self::end_slot`].
+    pub async fn end_slot_before(&self, name: &str, resumes: Option<Lsn>) -> Result<Ended, Error> {
+        let is_old = resumes.map(|at| format!(" AND (s.restart_lsn >= '{at}') IS NOT TRUE"));
+        let name = literal(name) + &is_old.unwrap_or_default();
         // Only a superuser can end a superuser's backend. A backend that waits for a standby is
         // spared: ending it would report a commit that is not safe.
         let superuser = self.superuser().await;

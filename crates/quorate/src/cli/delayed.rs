@@ -11,6 +11,7 @@ use quorate_postgres::{Admin, RolledForward, Stage, Target, roll_forward};
 use quorate_server::config::{Config, with_hint};
 use serde_json::json;
 
+use super::restore::LOAD;
 use super::{Global, moment, operate};
 
 /// `quorate delayed …`.
@@ -136,7 +137,10 @@ fn report(global: &Global, RolledForward { past, all }: &RolledForward) -> Resul
     let (data, socket) = (data.display(), socket.display());
     let bin = past.options.install.bin_dir().display().to_string();
     println!("Look:   psql -h {socket} -U postgres");
-    println!("Copy:   pg_dump -h {socket} -U postgres -t <table> <database> | psql <the cluster>");
+    println!(
+        "Copy:   pg_dump -h {socket} -U postgres -t <table> <database> | {LOAD} <the cluster>"
+    );
+    println!("        (for a dropped table: if the table exists, that fails and changes nothing)");
     println!("Write:  SET default_transaction_read_only = off (no change reaches the cluster)");
     println!(
         "Remove: {bin}/pg_ctl stop -m fast -D {data}, then remove the separate server's directory"

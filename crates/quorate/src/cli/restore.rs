@@ -13,6 +13,10 @@ use source::{Destination, Source};
 
 use super::{Global, archive, moment, replace};
 
+/// Loads a dump wholly or not at all. Otherwise `psql` would go on after a table that exists, and
+/// set its sequence back.
+pub(super) const LOAD: &str = "psql -1 -v ON_ERROR_STOP=1 -f -";
+
 mod collations;
 mod folders;
 pub(super) mod server;
@@ -121,8 +125,9 @@ pub(crate) async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
     println!("The restored server runs apart from the cluster, read-only:");
     println!("Look:   {sudo}psql -h {socket} -U postgres");
     println!(
-        "Copy:   {sudo}pg_dump -h {socket} -U postgres -t <table> <database> | psql <the cluster>"
+        "Copy:   {sudo}pg_dump -h {socket} -U postgres -t <table> <database> | {LOAD} <the cluster>"
     );
+    println!("        (for a dropped table: if the table exists, that fails and changes nothing)");
     println!("Write:  SET default_transaction_read_only = off (no change reaches the cluster)");
     let dirs = [&into].into_iter().chain(shown.tablespaces.values());
     let dirs = dirs.map(|dir| dir.display().to_string()).collect::<Vec<_>>().join(" and ");

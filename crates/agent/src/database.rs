@@ -24,6 +24,7 @@ use quorate_postgres::{
 use quorate_replication::{Ceiling, RelayOptions, RelaySocket, Rounds};
 use tokio::sync::watch;
 
+use crate::shared::background::Background;
 use crate::shared::causes::describe;
 use crate::shared::limits::{FREEZE_WAIT, POSITION_POLL, PROMOTE_WAIT, START_WAIT};
 
@@ -67,6 +68,8 @@ pub struct Database {
     /// The patches and copies of that directory.
     pub transfers: Transfers,
     bookmarked_wal: AtomicU64,
+    /// The outcomes of its node's background tasks.
+    pub background: Arc<Background>,
     /// Its settings.
     pub config: Config,
     /// The files of its WAL.
@@ -136,6 +139,7 @@ impl Database {
         };
         let server = Arc::new(Server::new(Arc::clone(&options))?);
         let host = quorate_postgres::host::measure(Some(&options));
+        let background = Arc::<Background>::default();
         Ok(Arc::new(Self {
             admin: Admin::new(Arc::clone(&options)),
             host,
@@ -152,7 +156,8 @@ impl Database {
             ),
             transfers: Transfers::new(Arc::clone(&options)),
             bookmarked_wal: AtomicU64::new(0),
-            config: Config::new(Arc::clone(&options), Arc::clone(&server), cluster.clone(), host),
+            config: Config::new(&options, &server, cluster.clone(), host, &background),
+            background,
             wal: WalFiles::new(Arc::clone(&options), cluster.clone()),
             probes: Probes::new(Arc::clone(&server)),
             spares: Spares::new(find_programs),

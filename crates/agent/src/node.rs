@@ -18,6 +18,7 @@ use quorate_replication::{Aggregator, Gate};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::database::{Database, Part};
+use crate::shared::background::Background;
 use crate::shared::health::Health;
 use crate::shared::promise::PromiseFile;
 
@@ -88,6 +89,8 @@ pub struct Node {
     pub orders: mpsc::Sender<Order>,
     /// Its part in planned work.
     pub draining: Draining,
+    /// The outcomes of its background tasks.
+    pub background: Arc<Background>,
     slowness: Mutex<Slowness>,
     coordinator: Mutex<Because>,
 }
@@ -96,7 +99,9 @@ impl Node {
     /// Puts the parts together. The receiver belongs to the node's loop.
     pub fn new(parts: Parts) -> (Arc<Self>, mpsc::Receiver<Order>) {
         let (orders, inbox) = mpsc::channel(crate::shared::limits::MESSAGES_MAX);
+        let background = parts.database.as_ref().map(|it| Arc::clone(&it.background));
         let node = Self {
+            background: background.unwrap_or_default(),
             parts,
             reigning: watch::Sender::new(None),
             follows: watch::Sender::new(None),

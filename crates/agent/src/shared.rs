@@ -1,5 +1,6 @@
 //! The lowest layer: limits, the other nodes' reports, and the node's own small files.
 
+pub mod background;
 pub(crate) mod causes;
 pub mod disk_mark;
 pub mod durable_file;

@@ -27,7 +27,7 @@ endpoints! {
     /// The clients of all gateways, with the text of their statements. Changes nothing.
     ClientStatements: Post "/api/clients/statements", ClientsQuery => ClientsReport, errors [],
         example {"role": "app"};
-    /// End a role's sessions on all nodes.
+    /// End the sessions of a role or an application on all nodes, or one session.
     ///
     /// If sessions may remain, the status is 503, and the error names the nodes. The other sessions
     /// have ended all the same.
@@ -39,7 +39,7 @@ endpoints! {
     BETWEEN_NODES;
     /// The clients of this node's gateway, and the processes of its PostgreSQL.
     LocalClients: Post "/api/clients/local", ClientsQuery => NodeClients, errors [], example {};
-    /// End a role's sessions on this node.
+    /// End sessions on this node.
     TerminateLocalClients: Post "/api/clients/local/terminate", TerminateRequest => NodeTerminated,
         errors [409], example {"role": "app"};
 }
@@ -167,15 +167,25 @@ pub struct Blocker {
     pub client: Option<u32>,
 }
 
-/// The sessions to end.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+/// The sessions to end. Exactly one field must be set.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TerminateRequest {
     /// The database role of their login.
-    pub role: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<String>,
+    /// Their `application_name`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub application: Option<String>,
+    /// The ID of one client.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<u32>,
+    /// One server process, as `NODE/PID`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub process: Option<String>,
 }
 
-/// The ended sessions of a role.
+/// The ended sessions.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct ClientsTerminated {
     /// The number of disconnected clients, by gateway.

@@ -7,6 +7,7 @@ use quorate_core::alert::{Alert, Silence};
 use quorate_core::authority::{Authority, Phase};
 use quorate_core::backup::Standing;
 use quorate_core::candidates::Candidate;
+use quorate_core::claim::Claim;
 use quorate_core::contract::Contract;
 use quorate_core::finding::{Finding, Severity};
 use quorate_core::follow::FollowStatus;
@@ -64,6 +65,10 @@ pub struct ClusterStatus {
     /// All present problems, the most severe first. Releases before 0.3.0 send only `warnings`.
     #[serde(default)]
     pub findings: Vec<Finding>,
+    /// What "All is well" claims about this cluster, each with its evidence. Releases before 0.7.0
+    /// send none.
+    #[serde(default)]
+    pub claims: Vec<Claim>,
     /// Violations of safety rules that this node has seen since its process began.
     #[serde(default)]
     pub breaches: Vec<Breach>,

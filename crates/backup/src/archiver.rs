@@ -114,6 +114,12 @@ impl Archiver {
         self.stored
     }
 
+    /// WAL that was skipped in a call that then failed. [`Self::stored`] is beyond it, although the
+    /// archive has got nothing since.
+    pub fn skipped(&self) -> Option<Gap> {
+        self.gap
+    }
+
     /// The end of the started segment, if that has so many pieces that the writer should end it.
     pub fn overdue(&self) -> Option<Lsn> {
         let end = Lsn((self.next.number + 1) * self.wal.segment_bytes);

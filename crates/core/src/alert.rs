@@ -7,8 +7,9 @@
 
 mod failovers;
 mod rules;
+mod sources;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 pub use rules::{AlertRule, RULES, Rule};
@@ -16,6 +17,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use self::failovers::Failover;
+use self::sources::Sources;
 use crate::because::Because;
 use crate::coordinator::ClusterView;
 use crate::finding::Finding;
@@ -36,6 +38,16 @@ pub struct Key {
     /// A node, an invariant that a node has seen broken, a slot, a query, or the term of a
     /// failover. For the rule `attention`, the finding's ID comes last. Empty: the whole cluster.
     pub subject: String,
+}
+
+impl Key {
+    /// The ID of the alert's finding, which is also the name of its runbook.
+    pub fn finding(&self) -> &str {
+        match self.subject.rsplit('/').next() {
+            Some(id) if self.rule == Rule::Attention && !id.is_empty() => id,
+            Some(_) | None => self.rule.as_str(),
+        }
+    }
 }
 
 impl fmt::Display for Key {
@@ -209,6 +221,9 @@ pub struct Watch {
     over: BTreeMap<Key, Moment>,
     /// New copies that have not caught up yet, and when they were last seen being made.
     new: BTreeMap<NodeId, Moment>,
+    sources: Sources,
+    /// Firing alerts whose cause the coordinator could not see now.
+    unseen: BTreeSet<Key>,
 }
 
 impl Watch {
@@ -219,6 +234,9 @@ impl Watch {
         at: WallMillis,
         findings: &[Finding],
     ) -> BTreeMap<Key, Condition> {
+        self.sources.look(view);
+        let firing = view.state.alerts.firing.iter().map(|alert| &alert.key);
+        self.unseen = firing.filter(|key| !self.sources.can_see(view, key)).cloned().collect();
         for (node, peer) in view.peers {
             if peer.status.as_ref().is_some_and(|status| status.doing == Doing::Cloning) {
                 self.new.insert(*node, view.now);
@@ -256,9 +274,9 @@ impl Watch {
     ) -> Vec<Change> {
         let mut changes = Vec::new();
         self.pending.retain(|key, _| found.contains_key(key));
-        self.over.retain(|key, _| !found.contains_key(key));
+        self.over.retain(|key, _| !found.contains_key(key) && !self.unseen.contains(key));
         for alert in &alerts.firing {
-            if found.contains_key(&alert.key) {
+            if found.contains_key(&alert.key) || self.unseen.contains(&alert.key) {
                 continue;
             }
             let since = *self.over.entry(alert.key.clone()).or_insert(now);

@@ -11,6 +11,7 @@
 
 mod awaited_copy;
 mod backups;
+mod claims;
 mod cluster;
 mod copies;
 mod distance;
@@ -21,12 +22,14 @@ mod regions;
 mod replay;
 mod slots;
 mod symptoms;
+mod zones;
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use claims::claims;
 pub use cluster::{coordinated_peer, no_majority};
 pub use regions::of_region;
 
@@ -37,7 +40,7 @@ use crate::document::Document;
 use crate::finding::Finding;
 use crate::human_readable::seconds;
 use crate::invariant::Breach;
-use crate::limits::NODE_SILENT;
+use crate::observed::recent;
 use crate::state::WallMillis;
 use crate::status::{NodeStatus, WriterStatus};
 use crate::{Because, NodeId};
@@ -73,6 +76,7 @@ pub fn findings(knowledge: Knowledge<'_>) -> Vec<Finding> {
         cluster::find,
         fitness::find,
         copies::find,
+        zones::find,
         replay::find,
         hosts::find,
         logins::find,
@@ -105,13 +109,6 @@ impl Scene<'_> {
     fn statuses(&self) -> impl Iterator<Item = (NodeId, &NodeStatus)> {
         self.view.state.nodes.keys().filter_map(|node| Some((*node, recent(self.view, *node)?)))
     }
-}
-
-/// A node's last status, unless the node is gone or has been silent for [`NODE_SILENT`].
-fn recent<'a>(view: &'a ClusterView<'_>, node: NodeId) -> Option<&'a NodeStatus> {
-    let peer = view.peers.get(&node)?;
-    let is_recent = !peer.gone && peer.heard.is_some_and(|at| view.now.since(at) < NODE_SILENT);
-    peer.status.as_ref().filter(|_| is_recent || node == view.me)
 }
 
 fn writer<'a>(view: &'a ClusterView<'_>) -> Option<(NodeId, &'a WriterStatus)> {

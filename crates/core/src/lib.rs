@@ -70,6 +70,7 @@ pub mod replay;
 
 // Problems, and the checks that find them.
 pub mod alert;
+pub mod claim;
 pub mod drill;
 pub mod finding;
 pub mod findings;

@@ -184,6 +184,8 @@ pub const SILENCES_MAX: usize = 100;
 pub const FINDINGS_REPORTED_MAX: usize = 8;
 /// Longest subject, sentence or remedy of such a finding.
 pub const FINDING_TEXT_BYTES_MAX: usize = 500;
+/// How long a node that has started, or a new writer, needs to find a lasting problem again.
+pub const FINDINGS_SETTLE: Duration = Duration::from_secs(45);
 /// Silence of a node after which its last status gives no more findings. A single late heartbeat
 /// must not end an alert.
 pub const NODE_SILENT: Duration = Duration::from_secs(3);

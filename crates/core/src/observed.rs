@@ -10,7 +10,7 @@ use crate::authority::Phase;
 use crate::coordinator::ClusterView;
 use crate::human_readable::seconds;
 use crate::lag::{self, Cause};
-use crate::limits::WORD_FRESH;
+use crate::limits::{NODE_SILENT, WORD_FRESH};
 use crate::status::{Doing, Lag, NodeStatus, WriterStatus};
 use crate::{Because, Lsn, NodeId};
 
@@ -18,6 +18,13 @@ use crate::{Because, Lsn, NodeId};
 pub fn is_heard(view: &ClusterView<'_>, node: NodeId) -> bool {
     let peer = view.peers.get(&node).filter(|peer| !peer.gone);
     node == view.me || silence(view, node).is_some_and(|s| s < WORD_FRESH) && peer.is_some()
+}
+
+/// A node's last status, unless the node is gone or has been silent for [`NODE_SILENT`].
+pub(crate) fn recent<'a>(view: &'a ClusterView<'_>, node: NodeId) -> Option<&'a NodeStatus> {
+    let peer = view.peers.get(&node)?;
+    let is_recent = !peer.gone && peer.heard.is_some_and(|at| view.now.since(at) < NODE_SILENT);
+    peer.status.as_ref().filter(|_| is_recent || node == view.me)
 }
 
 fn silence(view: &ClusterView<'_>, node: NodeId) -> Option<Duration> {

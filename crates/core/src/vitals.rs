@@ -60,6 +60,9 @@ pub struct Vitals {
     /// On the writer, if few transaction IDs are left.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wraparound: Option<Wraparound>,
+    /// Whether a recent sample of its PostgreSQL's sessions has succeeded.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sessions_sampled: bool,
     /// Problems that only this node can see, such as those of its subsystems.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<Finding>,

@@ -86,7 +86,7 @@ pub use quorate_replication::gate::{CommitWatch, Gate, Verdict};
 pub use quorate_wire::Retry;
 pub use stream::{BoxFuture, BoxStream, Stream};
 pub use worker::answers::SilentThread;
-pub use worker::clients::{ClientSnapshot, Terminated};
+pub use worker::clients::{ClientSnapshot, Clients, Terminated};
 pub use worker::drain::Remaining;
 pub use worker::handle::State as Activity;
 pub use world::{

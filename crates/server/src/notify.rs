@@ -19,6 +19,7 @@ use due::{Dispatcher, Seen};
 use quorate_agent::Node;
 use quorate_agent::features::alerts;
 use quorate_agent::node::wall_millis;
+use quorate_agent::shared::background::{Background, Task};
 use quorate_core::alert::{Alert, Alerts, Rule, Severity};
 use quorate_core::limits::WORD_FRESH;
 use quorate_core::state::WallMillis;
@@ -202,7 +203,7 @@ pub(crate) async fn run(node: Arc<Node>, local: Arc<alerts::Alerts>, receivers: 
     let mut queues: Vec<tokio::sync::mpsc::Sender<Message>> = Vec::new();
     for receiver in &receivers {
         let (tx, rx) = tokio::sync::mpsc::channel(WAITING_MAX);
-        quorate_tasks::spawn("receiver", serve(receiver.clone(), rx));
+        quorate_tasks::spawn("receiver", serve(receiver.clone(), rx, Arc::clone(&node.background)));
         queues.push(tx);
     }
     let mut dispatcher = None::<Dispatcher>;
@@ -279,7 +280,12 @@ fn former_runs(last_heartbeat: Option<Moment>, since: Moment, now: Moment) -> Op
 }
 
 /// Sends the messages of one receiver, one after the other.
-async fn serve(receiver: Receiver, mut inbox: tokio::sync::mpsc::Receiver<Message>) {
+async fn serve(
+    receiver: Receiver,
+    mut inbox: tokio::sync::mpsc::Receiver<Message>,
+    background: Arc<Background>,
+) {
+    let task = Task::Receiver(receiver.name.clone());
     while let Some(message) = inbox.recv().await {
         let begun = Instant::now();
         let mut pause = RETRY_FIRST;
@@ -287,6 +293,7 @@ async fn serve(receiver: Receiver, mut inbox: tokio::sync::mpsc::Receiver<Messag
             let name = &receiver.name;
             match send::send(&receiver, &message).await {
                 Ok(()) => {
+                    background.rest(&task);
                     let (alert, took) = (&message.alert.key, begun.elapsed().as_millis());
                     match message.again {
                         true => tracing::debug!(name, %alert, took, "repeated an alert"),
@@ -300,6 +307,7 @@ async fn serve(receiver: Receiver, mut inbox: tokio::sync::mpsc::Receiver<Messag
                     pause = (pause * 2).min(RETRY_MAX);
                 }
                 Err(error) => {
+                    background.fail(task.clone(), format!("{error:#}"));
                     let alert = &message.alert.key;
                     tracing::error!(name, %alert, "this receiver did not get an alert: {error:#}");
                 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use quorate_agent::Node;
+use quorate_agent::shared::background::Task;
 
 use self::echo::Echo;
 
@@ -30,8 +31,11 @@ pub(crate) async fn rotate(node: Arc<Node>, max_mb: Option<u32>) {
         quorate_tasks::tick(LOOK_EVERY).await;
         let options = Arc::clone(&database.options);
         let rotate = move || quorate_postgres::rotate_log(&options, bytes);
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(rotate).await {
-            tracing::warn!("{:#}. Quorate tries again later", anyhow::Error::from(error));
+        let Ok(rotated) = tokio::task::spawn_blocking(rotate).await else { continue };
+        let rotated = rotated.map_err(|error| format!("{:#}", anyhow::Error::from(error)));
+        node.background.note(Task::LogRotation, &rotated);
+        if let Err(error) = rotated {
+            tracing::warn!("{error}. Quorate tries again later");
             tokio::time::sleep(RETRY).await;
         }
     }

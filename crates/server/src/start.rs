@@ -109,6 +109,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
         logins.watch(tls_findings, Arc::clone(&world.directories));
     }
     crate::subsystems::serve_partners(&api);
+    quorate_tasks::spawn("lock-owners", routes::clients::owners::run(api.clone()));
     let api = routes::router(api, crate::subsystems::routes(), page);
     let cancel = gateway.cancel_client();
     let sessions = Arc::new(Sessions::new(world, SESSIONS_MAX, cancel));

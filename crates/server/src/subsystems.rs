@@ -38,7 +38,7 @@ const REPORT_WAIT: Duration = Duration::from_millis(150);
 /// The only list of subsystems, in the order of the web page.
 fn all() -> Vec<Entry> {
     vec![
-        entry(|agent, _, _| database::Watching::new(&agent.node)),
+        entry(|agent, _, _| database::Watching::new(agent)),
         entry(|agent, _, _| backups::Backups(Arc::clone(&agent.backups))),
         entry(|agent, config, _| follow::Follow::new(agent, config)),
         entry(|agent, _, _| slots::Slots::new(agent)),

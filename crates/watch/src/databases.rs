@@ -9,7 +9,8 @@ const SQL: &str = "
 SELECT oid, datname, pg_stat_get_db_blocks_fetched(oid), datallowconn AND NOT datistemplate,
   (datconnlimit = -1 OR pg_stat_get_db_numbackends(oid) + 2 < datconnlimit) AND NOT ARRAY[oid, 0] && ARRAY(
     SELECT DISTINCT database FROM pg_locks
-    WHERE locktype = 'relation' AND relation < 16384 AND mode = 'AccessExclusiveLock')
+    WHERE locktype = 'relation' AND relation < 16384 AND mode = 'AccessExclusiveLock'),
+  pg_stat_get_db_tuples_inserted(oid) + pg_stat_get_db_tuples_updated(oid)
 FROM pg_database";
 
 pub(crate) type Databases = BTreeMap<u32, KnownDatabase>;
@@ -19,6 +20,8 @@ pub(crate) struct KnownDatabase {
     pub name: String,
     /// The pages that this server has read in it.
     pub work: u64,
+    /// The rows that it has inserted or updated there.
+    pub writes: u64,
     /// It accepts connections, and is no template.
     pub is_open: bool,
     /// A login would neither wait, nor take a client's place.
@@ -36,6 +39,7 @@ pub(crate) async fn list(session: &Session) -> Result<Databases, Failure> {
     let database = |row: &Row| KnownDatabase {
         name: row.get(1),
         work: row.get(2),
+        writes: row.get(5),
         is_open: row.is_true(3),
         is_free: row.is_true(4),
     };

@@ -1,9 +1,9 @@
-//! Watches the local PostgreSQL, for `/metrics`, `quorate queries` and the page.
+//! Watches the local PostgreSQL, for findings, `/metrics`, `quorate queries` and the page.
 //!
 //! ```text
-//!          ┌─▶ sampler: one kept connection ────▶ active sessions, metrics, open transactions
+//!          ┌─▶ sampler: one kept connection ────▶ active sessions, blockers, metrics, open transactions
 //! Watch ───┤
-//!          └─▶ visitor: one short connection ───▶ pg_stat_statements; each database's tables
+//!          └─▶ visitor: one short connection ───▶ pg_stat_statements; each database's tables and sequences
 //! ```
 //!
 //! Only these two tasks talk to PostgreSQL, and neither gives up a login, because its server process
@@ -16,27 +16,33 @@ mod file_sizes;
 mod limits;
 mod metrics;
 mod sampler;
+mod sequence;
+mod sequence_rounds;
 mod session;
 mod sessions;
 mod statements;
+mod stuck;
 mod tables;
 mod transactions;
 mod visitor;
 mod visits;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use databases::KnownDatabase;
-use limits::{QUESTIONS_MAX, REPORT_WAIT, SCRAPE_WAIT, VISITS_WAIT};
+use limits::{QUESTIONS_MAX, REPORT_WAIT, SAMPLE_HOLDS, SCRAPE_WAIT, VISITS_WAIT};
 pub use metrics::{Family, Kind, Series, described};
 use quorate_agent::Database;
 use quorate_agent::node::wall_millis;
 use quorate_api::database::NodeDatabase;
 use quorate_api::queries::{QueriesReport, Window};
 use quorate_core::NodeId;
+use quorate_core::finding::Finding;
 use quorate_core::node::Server;
 use session::{Failure, ask};
+pub use stuck::{Owner, Transaction};
 use tokio::sync::mpsc;
 
 /// The way to ask the two tasks.
@@ -56,6 +62,11 @@ struct Shared {
 #[derive(Default)]
 struct Memory {
     sessions: sessions::History,
+    /// When the last sample of the running server succeeded.
+    sampled: Option<Instant>,
+    stuck: stuck::Stuck,
+    /// The findings about sequences.
+    sequences: Vec<Finding>,
     /// By OID, as last listed.
     databases: Arc<BTreeMap<u32, KnownDatabase>>,
     visits: visits::Visits,
@@ -82,6 +93,22 @@ impl Watch {
         quorate_tasks::spawn("watch-sampler", sampler::run(Arc::clone(&shared), for_sampler));
         quorate_tasks::spawn("watch-visitor", visitor::run(Arc::clone(&shared), for_visitor));
         Self { shared, visitor }
+    }
+
+    /// Whether a sample is so recent that [`Self::findings`] would show blocked clients.
+    pub fn is_sampled(&self) -> bool {
+        self.shared.memory().sampled.is_some_and(|at| at.elapsed() < SAMPLE_HOLDS)
+    }
+
+    /// The transactions that findings name, or soon will.
+    pub fn culprits(&self) -> BTreeSet<Transaction> {
+        self.shared.memory().stuck.culprits()
+    }
+
+    /// Blocked clients, commits that hang, old transactions, and sequences near their end.
+    pub fn findings(&self, owners: &BTreeMap<Transaction, Owner>) -> Vec<Finding> {
+        let memory = self.shared.memory();
+        [memory.stuck.findings(self.shared.me, owners), memory.sequences.clone()].concat()
     }
 
     /// All series. One of them reports whether PostgreSQL's own are missing.

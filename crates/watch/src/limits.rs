@@ -6,6 +6,8 @@ use quorate_api::queries::MINUTES_MAX;
 
 /// Pause between two samples of the active sessions.
 pub(crate) const SAMPLE_EVERY: Duration = Duration::from_secs(2);
+/// How long a sample counts as evidence that clients are served.
+pub(crate) const SAMPLE_HOLDS: Duration = Duration::from_secs(15);
 /// Milliseconds of a minute.
 pub(crate) const MINUTE_MS: u64 = 60_000;
 /// How long samples and counts are kept.

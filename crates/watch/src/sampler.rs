@@ -4,16 +4,25 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_agent::node::wall_millis;
+use quorate_agent::shared::background::Task;
 use quorate_api::queries::OpenTransaction;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use crate::limits::{SAMPLE_EVERY, reuse};
 use crate::session::{Answer, Failure, Session};
+use crate::sessions::{Active, SAMPLE};
+use crate::stuck::{PROCESSES, Process};
 use crate::{Family, Shared, databases, metrics, sessions, transactions};
 
 /// Pause after PostgreSQL has rejected a login, because it logs each one.
 const LOGIN_PAUSE: Duration = Duration::from_secs(4);
+/// Pause until the next attempt while the server has no sample, so that a new one is confirmed soon.
+const FIRST_SAMPLE_RETRY: Duration = Duration::from_millis(500);
+/// Shortest pause between two lists of the processes, which cost more than a sample.
+const LIST_EVERY: Duration = Duration::from_secs(3);
+/// The same while no session waits.
+const CALM_LIST_EVERY: Duration = Duration::from_secs(9);
 
 pub(crate) enum Question {
     Metrics(Answer<Vec<Family>>),
@@ -25,23 +34,62 @@ pub(crate) enum Question {
 pub(crate) async fn run(shared: Arc<Shared>, mut questions: mpsc::Receiver<Question>) {
     let mut connection = Connection::default();
     let mut answers = Answers::default();
+    let mut samples = Samples { started: Instant::now(), listed: None };
     // No tick, because each sample would then meet the same periodic work.
-    let mut due = Box::pin(sleep(SAMPLE_EVERY));
+    let mut due = Box::pin(sleep(FIRST_SAMPLE_RETRY));
     loop {
         let question = tokio::select! {
             biased;
             () = &mut due => None,
             Some(question) = questions.recv() => Some(question),
         };
-        let session = connection.session(&shared).await;
         if let Some(question) = question {
-            answers.answer(&shared, session, question).await;
+            answers.answer(&shared, connection.session(&shared).await, question).await;
             continue;
         }
-        let rows = async { session?.rows("EXECUTE sample").await }.await;
-        let active = rows.ok().map(|rows| rows.iter().map(sessions::active).collect());
-        shared.memory().sessions.record(wall_millis(), active);
-        due.set(sleep(SAMPLE_EVERY));
+        let background = &shared.server.background;
+        background.begin(Task::Sessions);
+        let sampled = async { samples.take(&shared, connection.session(&shared).await?).await };
+        match sampled.await {
+            Ok(()) => background.rest(&Task::Sessions),
+            Err(failure) if shared.is_up() => {
+                shared.memory().sessions.record(wall_millis(), None);
+                background.fail(Task::Sessions, failure);
+            }
+            // The server's own state is the finding, and its sessions are gone.
+            Err(_) => {
+                let mut memory = shared.memory();
+                memory.sessions.record(wall_millis(), None);
+                (memory.stuck, memory.sampled) = Default::default();
+                background.rest(&Task::Sessions);
+            }
+        }
+        let is_sampled = shared.memory().sampled.is_some();
+        due.set(sleep(if is_sampled { SAMPLE_EVERY } else { FIRST_SAMPLE_RETRY }));
+    }
+}
+
+/// When the task began, and when it last listed the processes.
+struct Samples {
+    started: Instant,
+    listed: Option<Instant>,
+}
+
+impl Samples {
+    async fn take(&mut self, shared: &Shared, session: &Session) -> Result<(), Failure> {
+        let rows = session.rows("EXECUTE sample").await?;
+        let active: Vec<Active> = rows.iter().map(sessions::active).collect();
+        let is_calm = !active.iter().any(Active::is_held_up) && shared.memory().stuck.is_empty();
+        shared.memory().sessions.record(wall_millis(), Some(active));
+        let pause = if is_calm { CALM_LIST_EVERY } else { LIST_EVERY };
+        if self.listed.is_none_or(|at| at.elapsed() >= pause) {
+            let rows = session.rows("EXECUTE processes").await?;
+            let processes: Vec<Process> = rows.iter().map(Process::of).collect();
+            shared.memory().stuck.see(self.started.elapsed(), &processes);
+            self.listed = Some(Instant::now());
+        }
+        shared.memory().sampled = Some(Instant::now());
+        Ok(())
     }
 }
 
@@ -76,7 +124,9 @@ impl Connection {
 
 async fn open(shared: &Shared) -> Result<Session, Failure> {
     let session = Session::open(shared, None).await?;
-    let sql = format!("PREPARE sample AS {}; SHOW shared_preload_libraries", sessions::SAMPLE);
+    let sql = format!(
+        "PREPARE sample AS {SAMPLE}; PREPARE processes AS {PROCESSES}; SHOW shared_preload_libraries"
+    );
     let rows = session.rows(&sql).await?;
     shared.memory().libraries = rows.first().map(|row| row.get(0)).unwrap_or_default();
     Ok(session)

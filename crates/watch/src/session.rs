@@ -1,5 +1,6 @@
 //! A session that gives way to everybody, and questions to the task that owns it.
 
+use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -42,6 +43,13 @@ impl Failure {
             Self::Disabled(remedy) => report.disabled.insert(node, remedy),
         };
         report
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Self::Passing(text) | Self::Disabled(text)) = self;
+        f.write_str(text)
     }
 }
 

@@ -36,6 +36,13 @@ pub(crate) struct Active {
     wait: Wait,
 }
 
+impl Active {
+    /// Whether it waits for a lock or for standbys.
+    pub(crate) fn is_held_up(&self) -> bool {
+        matches!(self.wait, Wait::Lock | Wait::Standbys)
+    }
+}
+
 /// Reads a row of [`SAMPLE`].
 pub(crate) fn active(row: &Row) -> Active {
     let wait = match (row.text(4), row.text(5)) {

@@ -6,8 +6,10 @@ use std::time::{Duration, Instant};
 use quorate_agent::node::wall_millis;
 use quorate_api::queries::{QueriesReport, Window};
 use tokio::sync::mpsc;
+use tokio::time::sleep;
 
 use crate::limits::{MINUTE_MS, REPORT_WAIT};
+use crate::sequence_rounds::{ROUND_EVERY, Rounds};
 use crate::session::{Answer, Failure, Session, ask};
 use crate::statements::Statements;
 use crate::visits::Visit;
@@ -26,6 +28,8 @@ pub(crate) async fn run(shared: Arc<Shared>, mut questions: mpsc::Receiver<Quest
     let started = Instant::now();
     let mut statements = Statements::default();
     let mut due = Box::pin(quorate_tasks::tick(COUNT_EVERY));
+    let mut sequences = Rounds::default();
+    let mut sequences_due = Box::pin(sleep(ROUND_EVERY / 3));
     // Visits go on while this has a caller, even one that has given up.
     let mut callers: Vec<Answer<()>> = Vec::new();
     loop {
@@ -34,6 +38,10 @@ pub(crate) async fn run(shared: Arc<Shared>, mut questions: mpsc::Receiver<Quest
             () = &mut due => {
                 Box::pin(statements.count_unasked(&shared)).await;
                 due.set(quorate_tasks::tick(COUNT_EVERY));
+            }
+            () = &mut sequences_due => {
+                let pause = Box::pin(sequences.step(&shared)).await;
+                sequences_due.set(sleep(pause));
             }
             Some(question) = questions.recv() => match question {
                 Question::Statements(_, answer) if answer.is_closed() => {}

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate_api::status::{ClusterStatus, Member};
 use quorate_core::candidates::candidates;
 use quorate_core::coordinator::ClusterView;
-use quorate_core::findings::{Knowledge, findings};
+use quorate_core::findings::{Knowledge, claims, findings};
 use quorate_core::forecast::forecast;
 use quorate_core::status::WriterStatus;
 use quorate_core::{NodeId, observed};
@@ -62,8 +62,9 @@ impl Agent {
         let (at, because, breaches) =
             (wall_millis(), self.node.coordinator_reason(), parts.health.breaches());
         let (leader, view) = (raft.leader, &view);
-        let found =
-            findings(Knowledge { view, at, leader, because: &because, breaches: &breaches });
+        let knowledge = Knowledge { view, at, leader, because: &because, breaches: &breaches };
+        let found = findings(knowledge);
+        let claims = claims(knowledge, &found);
         let status = ClusterStatus {
             cluster_id: state.cluster_id.clone(),
             cluster_name: state.document().name.clone(),
@@ -82,6 +83,7 @@ impl Agent {
             authority,
             warnings: Vec::new(),
             findings: Vec::new(),
+            claims,
             breaches,
             alerts: alerts::told(&self.alerts, &state),
             backups: backup::standing(&state, word.as_ref()).filter(|_| state.lead.leads()),

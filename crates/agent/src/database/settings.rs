@@ -14,6 +14,9 @@ use quorate_postgres::{
 };
 use tokio::sync::watch;
 
+use crate::shared::background::{Background, Task};
+use crate::shared::causes::describe;
+
 /// The part that a server plays. Some settings apply to one of them only.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Part {
@@ -78,6 +81,7 @@ pub struct Config {
     server: Arc<Server>,
     cluster: watch::Receiver<Arc<State>>,
     host: Option<Host>,
+    background: Arc<Background>,
     /// Whether replay has paused because the writer has a higher `max_connections` or similar.
     lacks_resources: AtomicBool,
     /// The settings at the server's last start.
@@ -90,14 +94,23 @@ pub struct Config {
 
 impl Config {
     pub(super) fn new(
-        options: Arc<ServerOptions>,
-        server: Arc<Server>,
+        options: &Arc<ServerOptions>,
+        server: &Arc<Server>,
         cluster: watch::Receiver<Arc<State>>,
         host: Option<Host>,
+        background: &Arc<Background>,
     ) -> Self {
-        let written = Mutex::new(Files::found(&options));
-        let (lacks_resources, started_with, kept) = Default::default();
-        Self { options, server, cluster, host, lacks_resources, started_with, written, kept }
+        Self {
+            options: Arc::clone(options),
+            server: Arc::clone(server),
+            cluster,
+            host,
+            background: Arc::clone(background),
+            lacks_resources: AtomicBool::default(),
+            started_with: Mutex::default(),
+            written: Mutex::new(Files::found(options)),
+            kept: Mutex::default(),
+        }
     }
 
     /// The settings that the cluster asks for.
@@ -187,9 +200,11 @@ impl Config {
         settings.is_silent = written.is_silent;
         settings.in_recovery = written.in_recovery;
         if settings == *before {
-            return;
+            return self.background.rest(&Task::Settings);
         }
-        match quorate_postgres::write_settings(&self.options, &settings) {
+        let outcome = quorate_postgres::write_settings(&self.options, &settings);
+        self.background.note(Task::Settings, &outcome.as_ref().map_err(describe));
+        match outcome {
             Ok(Written::Changed) => self.server.reload(),
             Ok(Written::Same) => {}
             Err(e) => {

@@ -10,6 +10,7 @@ use quorate_postgres::transfer::{Moved, Step};
 use quorate_postgres::{Error, Mode, Settings, clone_at_rate, copy_dir};
 
 use super::Database;
+use crate::shared::background::Task;
 use crate::shared::causes::describe;
 use crate::shared::limits::DATA_LOOK;
 
@@ -58,6 +59,7 @@ impl Database {
                 }
                 Server::Down | Server::Starting | Server::Hung => Ok(None),
             };
+            self.background.note(Task::Bookmark, &saved.as_ref().map_err(describe));
             if let (Err(error), false) =
                 (&saved, std::mem::replace(&mut has_failed, saved.is_err()))
             {

@@ -31,6 +31,7 @@ use tokio::time::timeout;
 
 use crate::features::fitness::Checks;
 use crate::node::Node;
+use crate::shared::background::Task;
 use crate::shared::limits::{
     ARCHIVE_ANSWER_WAIT, ARCHIVE_ASKS_MAX, ARCHIVE_BEGIN_WAIT, ARCHIVE_FLUSH_WAIT, COPIER_SILENT,
     CYCLE,
@@ -85,6 +86,8 @@ pub struct Backups {
     asks: Arc<()>,
     /// The summary of the archive that this node last read as the writer.
     coverage: Mutex<Option<Coverage>>,
+    /// Set to have that summary read again.
+    relist: AtomicBool,
     /// The ban on a folder that this node has found as the writer.
     left: tokio::sync::watch::Sender<Option<Left>>,
     /// Whether the last attempt to get a data directory used the archive.
@@ -107,6 +110,7 @@ impl Backups {
             damage_list: tokio::sync::Mutex::default(),
             asks: Arc::default(),
             coverage: Mutex::default(),
+            relist: AtomicBool::default(),
             left: tokio::sync::watch::Sender::default(),
             has_seeded: AtomicBool::default(),
             host: OnceLock::default(),
@@ -124,13 +128,29 @@ impl Backups {
             archiving.ends.note(end, now);
         }
         let waits = archiving.ends.behind(archiving.stored, now).time;
+        let waits = archiving.lacks_since.map_or(waits, |since| now.since(since));
         Some(Archived {
             timeline: archiving.timeline,
             end: archiving.stored,
             since_ms: waits.as_millis() as u64,
             error: archiving.error.clone(),
             gap: archiving.gap,
+            is_gap_open: archiving.is_gap_open,
+            read_error: archiving.read_error.clone(),
         })
+    }
+
+    /// Notes the outcome of a task that uses the archive. An archive that is away or unreadable has a
+    /// finding of its own.
+    fn note<T>(&self, task: Task, outcome: &Result<T, Failure>) {
+        let is_explained = self.node.with_view(|view| {
+            let archived = observed::writer_word(view).and_then(|it| it.archived.as_ref());
+            archived.is_some_and(|it| it.error.is_some() || it.read_error.is_some())
+        });
+        match outcome {
+            Err(failure) if !is_explained => self.node.background.fail(task, &failure.text),
+            Ok(_) | Err(_) => self.node.background.rest(&task),
+        }
     }
 
     /// The summary of the archive that this node last read as the writer.
@@ -320,7 +340,8 @@ async fn read_report(backups: &Backups) -> Result<BackupsReport, String> {
 /// Whether no writer has read the archive or failed to, as right after `archive.to` is set.
 fn is_beginning(node: &Node) -> bool {
     let is_unchecked = |it: Standing| {
-        it.coverage.is_none() && it.archived.is_none_or(|archived| archived.error.is_none())
+        let has_failed = |archived: Archived| archived.error.or(archived.read_error).is_some();
+        it.coverage.is_none() && !it.archived.is_some_and(has_failed)
     };
     let (_, _, standing) = of_writer(node);
     standing.is_some_and(is_unchecked)

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use quorate_core::finding::{Finding, for_heartbeat};
 use quorate_core::state::WallMillis;
 use quorate_core::status::{RefusedCopy, TlsFiles, Vitals, Wraparound};
+use quorate_link::clock;
 
 use crate::features::fitness::Checks;
 use crate::node::{Node, wall_millis};
@@ -76,6 +77,11 @@ impl Host {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).wraparound = found;
     }
 
+    /// Stores whether a recent sample of PostgreSQL's sessions has succeeded.
+    pub fn set_sessions_sampled(&self, is_sampled: bool) {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).sessions_sampled = is_sampled;
+    }
+
     /// Stores the findings of this node's subsystems.
     pub fn set_findings(&self, findings: Vec<Finding>) {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).findings = findings;
@@ -92,6 +98,7 @@ impl Host {
             let finding = Finding::new("cluster", "consensus-stopped", sentence);
             known.findings.push(finding.about(me).critical().remedy(remedy));
         }
+        known.findings.extend(node.background.findings(node.parts.me, clock::now()));
         known.findings = for_heartbeat(known.findings);
         let breaches: BTreeSet<_> =
             node.parts.health.breaches().into_iter().map(|b| b.invariant).collect();

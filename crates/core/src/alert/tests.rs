@@ -10,7 +10,7 @@ use crate::backup::{Archived, BackupId, Copying, Coverage};
 use crate::coordinator::{ClusterView, Peer};
 use crate::document::Document;
 use crate::drill::{Drill, Measures, Outcome, Record};
-use crate::findings::{Knowledge, coordinated_peer, findings, no_majority};
+use crate::findings::{Knowledge, claims, coordinated_peer, findings, no_majority};
 use crate::invariant::Invariant;
 use crate::slots::{
     Disk, DiskGuard, DiskSpec, DiskStanding, Gap, GapCause, Level, Next, SlotRecord, Trouble,
@@ -21,6 +21,7 @@ use crate::validation::{Finding, Validated, ValidationSpec, judge};
 use crate::{NodeId, Policy, Term};
 
 mod backups;
+mod evidence;
 mod regions;
 mod silences;
 mod symptoms;

@@ -84,9 +84,27 @@ impl Coverage {
     }
 }
 
+impl Archived {
+    /// Why recent commits cannot be restored, whatever an earlier listing has shown.
+    pub fn loss(&self) -> Option<String> {
+        if self.is_gap_open {
+            let sentence = "the writer has given up WAL that the archive lacks, so you cannot \
+                            restore later commits until a new backup closes the gap";
+            return Some(sentence.to_owned());
+        }
+        // While writes fail too, the archive is away, and may return in a moment.
+        let error = self.read_error.as_ref().filter(|_| self.error.is_none())?;
+        let error = error.trim_end_matches('.');
+        Some(format!("the archive cannot be read, so backups and restores fail: {error}"))
+    }
+}
+
 impl Standing {
     /// Which moments can be restored, as a clause.
     pub fn reach(&self) -> String {
+        if let Some(loss) = self.archived.as_ref().and_then(Archived::loss) {
+            return loss;
+        }
         let (Some(coverage), Some(archived)) = (&self.coverage, &self.archived) else {
             return match self.archived.as_ref().and_then(|archived| archived.error.as_ref()) {
                 Some(error) => {

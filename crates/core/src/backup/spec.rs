@@ -73,6 +73,20 @@ pub struct Archived {
     /// WAL that was removed before it was stored. Backups before it end there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gap: Option<Gap>,
+    /// Whether no backup follows that gap yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_gap_open: bool,
+    /// Why the writer keeps failing to read the archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_error: Option<String>,
+}
+
+impl Archived {
+    /// An archive that has all WAL of a timeline up to `end`.
+    pub fn up_to(timeline: TimelineId, end: Lsn) -> Self {
+        let (error, gap, read_error) = (None, None, None);
+        Self { timeline, end, since_ms: 0, error, gap, is_gap_open: false, read_error }
+    }
 }
 
 impl Default for BackupSpec {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{Scene, of_rule};
 use crate::alert::Rule;
+use crate::backup::Archived;
 use crate::because::list;
 use crate::document::Document;
 use crate::drill::LastRestore;
@@ -59,10 +60,14 @@ fn unscheduled(scene: &Scene<'_>) -> Option<Finding> {
 }
 
 fn missing_backup(scene: &Scene<'_>) -> Option<Finding> {
-    let coverage = scene.writer?.1.coverage?;
+    let (_, report) = scene.writer?;
+    let finding = |sentence| of_rule(AREA, Rule::BackupMissing, sentence);
+    if let Some(loss) = report.archived.as_ref().and_then(Archived::loss) {
+        return Some(finding(loss).critical());
+    }
+    let coverage = report.coverage?;
     let missing = coverage.missing(&scene.document.scheduled_backup(), scene.knowledge.at)?;
     let is_running = scene.statuses().any(|(_, status)| status.copying.is_some());
-    let finding = |sentence| of_rule(AREA, Rule::BackupMissing, sentence);
     match (coverage.since, is_running) {
         // The backup of a large database takes hours.
         (Some(_), true) => None,
@@ -101,6 +106,8 @@ fn lacks_wal(status: &NodeStatus, document: &Document) -> Option<String> {
     let archived = status.writer.as_ref()?.archived.as_ref()?;
     let late = Duration::from_millis(archived.since_ms);
     let why = archived.error.as_deref().unwrap_or("the archive is too slow, or does not answer");
-    (late > ARCHIVE_LATE + Duration::from_millis(document.archive.every_ms))
+    // WAL that was given up after a short outage is missing all the same.
+    let is_lost = archived.is_gap_open && archived.error.is_some();
+    (is_lost || late > ARCHIVE_LATE + Duration::from_millis(document.archive.every_ms))
         .then(|| format!("the archive lacks the last {} of WAL: {why}", seconds(late)))
 }

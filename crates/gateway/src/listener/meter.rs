@@ -28,6 +28,16 @@ impl Meter {
         self.0.pulses.is_any_silent()
     }
 
+    /// Whether the console's `PAUSE` holds the transactions of a database.
+    pub fn is_paused(&self) -> bool {
+        self.0.is_paused()
+    }
+
+    /// Whether the gateway rejects new clients because it has too many.
+    pub fn is_full(&self) -> bool {
+        !self.0.has_room()
+    }
+
     /// The pools that lack server connections, as of the last second.
     pub fn shortages(&self) -> Vec<Shortage> {
         self.0.shortages.all()

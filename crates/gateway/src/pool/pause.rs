@@ -24,6 +24,11 @@ impl Paused {
         }
     }
 
+    /// Whether any database is paused.
+    pub(crate) fn holds_any(&self) -> bool {
+        self.all || !self.but.is_empty()
+    }
+
     pub(crate) fn holds(&self, database: &str) -> bool {
         self.all != self.but.contains(database)
     }

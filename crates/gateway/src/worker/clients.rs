@@ -1,4 +1,4 @@
-//! Lists a thread's clients for operators, and ends the sessions of a role.
+//! Lists a thread's clients for operators, and ends their sessions.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -42,10 +42,21 @@ pub struct ClientSnapshot {
     pub process: Option<(NodeId, i32)>,
 }
 
+/// Clients, as an operator names them.
+#[derive(Debug, Clone)]
+pub enum Clients {
+    /// Those that have logged in as this role.
+    Role(String),
+    /// Those with this `application_name`, with or without the host that the gateway has added.
+    Application(String),
+    /// The one with this ID.
+    Id(u32),
+}
+
 /// The clients whose sessions are to end.
 #[derive(Debug, Clone)]
 pub(crate) enum Selection {
-    Role(String),
+    Named(Clients),
     /// Those with this login, except the one with this ID.
     Login(Login, Option<u32>),
 }
@@ -99,13 +110,20 @@ fn login(client: &Handle) -> Login {
 pub(crate) async fn terminate(worker: &Rc<Worker>, selection: &Selection) -> Terminated {
     // Otherwise a client could come straight back with a password that has just been replaced.
     worker.forget_roles();
-    if let Selection::Role(role) = selection {
+    if let Selection::Named(Clients::Role(role)) = selection {
         // The role's server processes end next, so clients that come back must not get them.
         let accounts = worker.accounts().into_iter().filter(|it| is_same_role(&it.user, role));
         accounts.for_each(|account| account.renew(worker.now()));
     }
+    let adds_host = worker.view().wanted.application_name_add_host;
     let is_selected = |client: &Handle| match selection {
-        Selection::Role(role) => is_same_role(&client.account.user, role),
+        Selection::Named(Clients::Role(role)) => is_same_role(&client.account.user, role),
+        Selection::Named(Clients::Application(name)) => {
+            let own = client.application.borrow();
+            let rest = own.get(..limits::NAME_MAX).unwrap_or(&own).strip_prefix(name.as_bytes());
+            rest.is_some_and(|rest| rest.is_empty() || adds_host && rest.starts_with(b" - "))
+        }
+        Selection::Named(Clients::Id(id)) => client.id == *id,
         Selection::Login(meant, except) => Some(client.id) != *except && login(client) == *meant,
     };
     let mut endings = JoinSet::new();

@@ -16,12 +16,13 @@ use crate::metrics::stats::Periods;
 use crate::net::tls::{Tls, TlsSource};
 use crate::nodes::clients::{Identity, Login, Signal};
 use crate::pool::eviction::Eviction;
+use crate::pool::pause::Paused;
 use crate::pool::replication_places;
 use crate::pool::retired_accounts::Census;
 use crate::pool::shortage::Shortages;
 use crate::stream::BoxStream;
 use crate::worker::answers::{SilentThread, collect};
-use crate::worker::clients::{ClientSnapshot, Selection, Terminated};
+use crate::worker::clients::{ClientSnapshot, Clients, Selection, Terminated};
 use crate::worker::console_command;
 use crate::worker::drain::Remaining;
 use crate::worker::pulse::Pulses;
@@ -51,6 +52,8 @@ pub(crate) struct Shared {
     pub(crate) held: Arc<AtomicUsize>,
     pub(crate) census: Arc<Census>,
     pub(crate) shortages: Shortages,
+    /// What the console has paused. Each thread has its own copy for its clients.
+    paused: Mutex<Paused>,
     pub(crate) pulses: Pulses,
     pub(crate) replicating: replication_places::Places,
     pub(crate) periods: Periods,
@@ -105,6 +108,7 @@ impl Shared {
             held: Arc::default(),
             census: Arc::default(),
             shortages: Shortages::default(),
+            paused: Mutex::default(),
             pulses: Pulses::new(threads),
             replicating: replication_places::Places::default(),
             periods: Periods::default(),
@@ -139,6 +143,14 @@ impl Shared {
         self.closed.load(Ordering::SeqCst)
     }
 
+    pub(crate) fn set_paused(&self, database: Option<&str>, paused: bool) {
+        self.paused.lock().unwrap_or_else(PoisonError::into_inner).set(database, paused);
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.paused.lock().unwrap_or_else(PoisonError::into_inner).holds_any()
+    }
+
     /// Whether `clients_max` is reached.
     pub(crate) fn is_full(&self, worker: &Worker) -> bool {
         self.clients.load(Ordering::Relaxed) >= worker.view().wanted.clients_max as usize
@@ -147,14 +159,19 @@ impl Shared {
     /// Whether a client could log in now.
     pub(crate) fn takes_clients(&self) -> bool {
         let view = self.world.view();
-        let clients_max = view.wanted.clients_max as usize;
-        let connections_max = (clients_max + limits::BEYOND_CLIENTS).min(self.connections_top);
         view.draining.is_none()
             && view.cut_off.is_none()
             && !self.is_closed()
             && !self.pulses.is_any_silent()
             && !self.stopping.load(Ordering::SeqCst)
-            && self.clients.load(Ordering::Relaxed) < clients_max
+            && self.has_room()
+    }
+
+    /// Whether the limits of clients and of connections allow another one.
+    pub(crate) fn has_room(&self) -> bool {
+        let clients_max = self.world.view().wanted.clients_max as usize;
+        let connections_max = (clients_max + limits::BEYOND_CLIENTS).min(self.connections_top);
+        self.clients.load(Ordering::Relaxed) < clients_max
             && self.connections.load(Ordering::Relaxed) < connections_max
     }
 
@@ -344,9 +361,9 @@ impl Door {
         Some(self.0.ask_all(Order::List).await?.into_iter().flatten().collect())
     }
 
-    /// Ends the sessions of a role, and waits until they are gone. `None` if the gateway has stopped.
-    pub async fn terminate(&self, role: &str) -> Option<Terminated> {
-        self.0.terminate(Selection::Role(role.to_owned())).await
+    /// Ends sessions, and waits until they are gone. `None` if the gateway has stopped.
+    pub async fn terminate(&self, clients: Clients) -> Option<Terminated> {
+        self.0.terminate(Selection::Named(clients)).await
     }
 
     /// The clients for which a drain waits.

@@ -239,6 +239,9 @@ impl Worker {
     /// Pauses or resumes the transactions of a database, or of all.
     pub(crate) fn hold_back(&self, database: Option<&str>, paused: bool) {
         self.accounts.borrow_mut().pause(database, paused);
+        if let Some(shared) = self.shared.upgrade() {
+            shared.set_paused(database, paused);
+        }
         self.news.notify_waiters();
     }
 

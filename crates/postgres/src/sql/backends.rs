@@ -2,7 +2,7 @@
 
 use tokio_postgres::SimpleQueryRow;
 
-use super::{Admin, field, literal, need};
+use super::{Admin, Pool, field, literal, need};
 use crate::Error;
 
 /// Bytes of a statement's text: as many as PostgreSQL keeps by default.
@@ -75,6 +75,25 @@ impl Admin {
             literal(role)
         );
         need(&self.questions.row("terminate a role's sessions", &sql).await?, 0, "a count")
+    }
+
+    /// Signals the end to one session or autovacuum worker, unless its commit waits for standbys.
+    /// Returns whether there is such a process. Quorate's own sessions do not count.
+    ///
+    /// # Errors
+    /// [`Error::Connect`], [`Error::Sql`], [`Error::Unreadable`].
+    pub async fn terminate_process(&self, pid: i32) -> Result<bool, Error> {
+        let sql = format!(
+            "SELECT count(CASE WHEN wait_event = 'SyncRep' THEN false \
+                          ELSE pg_terminate_backend(pid) END) \
+             FROM pg_stat_get_activity({pid}) WHERE pid = {pid} \
+             AND backend_type IN ('client backend', 'walsender', 'autovacuum worker') \
+             AND application_name NOT LIKE 'quorate %'"
+        );
+        // Only a superuser may signal a superuser's session, or autovacuum.
+        let pool = Pool::superuser(&self.options, &self.superuser);
+        let row = pool.row("terminate a process", &sql).await?;
+        Ok(need::<usize>(&row, 0, "a count")? > 0)
     }
 }
 

@@ -11,7 +11,7 @@ use quorate_api::alerts::{
 };
 use quorate_api::cluster::NodeQuery;
 use quorate_api::status::{AlertStatus, Stage};
-use quorate_core::alert::{RULES, Rule};
+use quorate_core::alert::RULES;
 use quorate_core::human_readable::{clock, seconds, table};
 use quorate_core::visible;
 use serde_json::{Value, json};
@@ -46,7 +46,7 @@ pub enum AlertsCommand {
     },
     /// Print an alert's runbook: the steps to take. List all alerts if you give no name.
     Runbook {
-        /// The alert, such as lag-over-contract.
+        /// The alert, such as lag-over-contract; a finding's ID; or on-call, for help by symptom.
         name: Option<String>,
     },
     /// List all alerts with their severity, their meaning, and the delays before they fire and end.
@@ -131,8 +131,8 @@ pub fn picture(alerts: &[AlertStatus]) -> String {
 /// The commands that print the runbooks of the firing alerts, each once.
 fn runbook_commands(alerts: &[AlertStatus]) -> String {
     let firing = alerts.iter().filter(|told| told.stage == Stage::Firing);
-    let rules: BTreeSet<Rule> = firing.map(|told| told.alert.key.rule).collect();
-    rules.into_iter().map(|rule| format!("-> {}\n", runbooks::command(rule))).collect()
+    let names: BTreeSet<&str> = firing.map(|told| told.alert.key.finding()).collect();
+    names.into_iter().map(|name| format!("-> {}\n", runbooks::command(name))).collect()
 }
 
 fn runbook(global: &Global, name: &str) -> Result<()> {
@@ -173,7 +173,7 @@ fn rules(global: &Global) {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::alert::{Alert, Key, Severity};
+    use quorate_core::alert::{Alert, Key, Rule, Severity};
 
     use super::*;
 

@@ -1,4 +1,4 @@
-//! `quorate clients`: lists the clients of all gateways, and ends a role's sessions.
+//! `quorate clients`: lists the clients of all gateways, and ends their sessions.
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
@@ -30,31 +30,55 @@ pub struct ClientsArgs {
 /// `quorate clients …`.
 #[derive(Debug, Clone, Subcommand)]
 enum ClientsCommand {
-    /// End a database role's sessions on all nodes.
+    /// End one session, or those of an application or a database role on all nodes.
     ///
     /// Change a leaked password first, or its clients can log in again.
     ///
     /// The exit code is 4 if sessions may remain on a node.
     Terminate {
-        /// The database role of their login.
-        #[arg(long)]
-        role: String,
+        #[command(flatten)]
+        sessions: Sessions,
         /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,
     },
 }
 
+/// The sessions to end, by a column of `quorate clients`.
+#[derive(Debug, Clone, Args)]
+#[group(required = true, multiple = false)]
+struct Sessions {
+    /// The client with this ID.
+    #[arg(long)]
+    id: Option<u32>,
+    /// The clients with this `application_name`.
+    #[arg(long, value_name = "NAME")]
+    application: Option<String>,
+    /// The clients that have logged in as this database role.
+    #[arg(long)]
+    role: Option<String>,
+    /// A server process that has no client, such as n1/4711.
+    #[arg(long, value_name = "NODE/PID")]
+    process: Option<String>,
+}
+
 /// Runs one `clients` command.
 pub(super) async fn clients(global: &Global, args: ClientsArgs) -> Result<()> {
     match args.command {
         None => list(global, ClientsQuery { role: args.role }, args.statements).await,
-        Some(ClientsCommand::Terminate { role, yes }) => {
-            let question = format!(
-                "This disconnects all clients of role {role}, and rolls back their transactions."
-            );
+        Some(ClientsCommand::Terminate { sessions, yes }) => {
+            let Sessions { id, application, role, process } = sessions;
+            let named = [
+                id.map(|id| format!("client {id}")),
+                application.as_ref().map(|name| format!("all clients of application {name}")),
+                role.as_ref().map(|role| format!("all clients of role {role}")),
+                process.as_ref().map(|process| format!("process {process}")),
+            ];
+            let named: String = named.into_iter().flatten().collect();
+            let question =
+                format!("This disconnects {named}, and rolls back any open transaction.");
             confirm(&visible::line(&question), yes)?;
-            let request = TerminateRequest { role };
+            let request = TerminateRequest { role, application, id, process };
             api_client::print::<TerminateClients>(global, request, |it| visible::line(&it.text))
                 .await
         }

@@ -11,6 +11,7 @@ use quorate_api::documents::{Documents, DocumentsQuery};
 use quorate_api::status::{ClusterStatus, Member};
 use quorate_api::traffic::MetricsJson;
 use quorate_core::authority::Phase;
+use quorate_core::claim::Verdict;
 use quorate_core::drill::LastRestore;
 use quorate_core::human_readable::{bytes, clock, seconds, table};
 use quorate_core::state::{Event, NodeKind};
@@ -61,6 +62,12 @@ pub(crate) async fn explain(global: &Global, long: bool) -> Result<()> {
     }
     if long {
         println!();
+        for claim in &status.claims {
+            let line =
+                format!("{}: {} ({})", claim.verdict.as_str(), claim.words(), claim.evidence);
+            println!("{}", visible::line(&line));
+        }
+        println!();
         for worry in &told.worries {
             println!("- {}", visible::line(worry));
         }
@@ -82,7 +89,7 @@ pub fn picture(status: &ClusterStatus) -> String {
             format!("writer not known: {}", status.why_cut_off())
         }
         (Some(w), Phase::Serving) => format!("writer {w}"),
-        (Some(w), Phase::Granted) => format!("{w} is becoming the writer"),
+        (Some(w), Phase::Granted) => format!("{w} is elected"),
         (_, Phase::Electing) | (None, _) => "no writer: an election is under way".to_owned(),
     };
     let writer = status.led_by_other().map_or(writer, |follow| follow.line());
@@ -115,6 +122,9 @@ pub fn picture(status: &ClusterStatus) -> String {
     }
     if let Some(forecast) = status.forecast_words() {
         let _ = writeln!(out, "forecast: {forecast}");
+    }
+    for claim in status.claims.iter().filter(|claim| claim.verdict == Verdict::Unknown) {
+        let _ = writeln!(out, "unknown: whether {}, because {}", claim.words(), claim.evidence);
     }
     for finding in &status.findings {
         let _ = writeln!(out, "{}: {}", finding.severity, finding.text());

@@ -10,6 +10,7 @@ use anyhow::{Context, Result};
 use quorate_agent::Agent;
 use quorate_agent::features::backup::{self, RestoreDrill};
 use quorate_agent::node::wall_millis;
+use quorate_agent::shared::background::Task;
 use quorate_api::drills::{Canary, CommitCanary, Plan};
 use quorate_api::status::{ClusterStatus, Member, is_heard, serving};
 use quorate_core::backup::drill::{self as rules, Findings};
@@ -17,6 +18,7 @@ use quorate_core::combinations::Operation;
 use quorate_core::drill::{self, Check, Drill, Measures, Outcome, Record};
 use quorate_core::human_readable::bytes;
 use quorate_core::slots::DiskLevel;
+use quorate_core::state::WallMillis;
 use quorate_core::{NodeId, Term};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -223,23 +225,34 @@ pub(crate) async fn schedule(agent: Arc<Agent>, conductor: Arc<Conductor>) {
             conductor.abort().await;
         }
         let (document, now) = (state.document(), wall_millis());
-        if document.archive.to.is_none() || state.may_drill(now).is_err() {
-            continue;
+        let may_begin = document.archive.to.is_some()
+            && state.may_drill(now).is_ok()
+            // Nobody would read a note, so the schedule waits instead.
+            && node.check_operation(Operation::RestoreDrill, None).notes.is_empty();
+        let outcome = if may_begin { begin_if_due(&agent, &conductor, now).await } else { Ok(()) };
+        node.background.note(Task::DrillSchedule, &outcome);
+    }
+}
+
+/// Fails if the drill is due and cannot begin. The writer's node reports what hinders all nodes.
+async fn begin_if_due(
+    agent: &Agent,
+    conductor: &Arc<Conductor>,
+    now: WallMillis,
+) -> Result<(), String> {
+    let (status, state) = (agent.status(), agent.node.parts.consensus.state());
+    let Some(coverage) = status.backups.as_ref().and_then(|it| it.coverage) else { return Ok(()) };
+    if !rules::is_due(&state.document().backup, &coverage, state.valid_drills(), now) {
+        return Ok(());
+    }
+    match plan(&status) {
+        Ok(plan) if plan.conductor == status.me => {
+            let id = conductor.begin(plan, WAIT).await.map_err(|why| why.to_string())?;
+            tracing::info!(id, "the scheduled restore drill has begun");
+            Ok(())
         }
-        // Nobody would read a note, so the schedule waits instead.
-        if !node.check_operation(Operation::RestoreDrill, None).notes.is_empty() {
-            continue;
-        }
-        let status = agent.status();
-        let Some(coverage) = status.backups.as_ref().and_then(|b| b.coverage) else { continue };
-        if rules::is_due(&document.backup, &coverage, state.valid_drills(), now)
-            && let Some(plan) = plan(&status).ok().filter(|plan| plan.conductor == me)
-        {
-            match conductor.begin(plan, WAIT).await {
-                Ok(id) => tracing::info!(id, "the scheduled restore drill has begun"),
-                Err(why) => tracing::debug!(why, "the scheduled restore drill cannot begin"),
-            }
-        }
+        Err(why) if serving(&status) == Some(status.me) => Err(why),
+        Ok(_) | Err(_) => Ok(()),
     }
 }
 

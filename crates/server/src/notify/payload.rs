@@ -10,8 +10,7 @@ use super::{Format, Message, Receiver};
 
 /// The message in the receiver's format.
 pub(super) fn payload(receiver: &Receiver, message: &Message) -> Value {
-    let rule = message.alert.key.rule;
-    let url = receiver.page.as_deref().map(|page| runbooks::url(page, rule));
+    let url = receiver.page.as_deref().map(|page| runbooks::url(page, message.alert.key.finding()));
     match receiver.format {
         Format::Quorate => quorate(message, url),
         Format::Slack => json!({ "text": slack(message, url) }),
@@ -60,7 +59,7 @@ fn time(at: u64) -> String {
 }
 
 fn runbook(message: &Message) -> String {
-    runbooks::command(message.alert.key.rule)
+    runbooks::command(message.alert.key.finding())
 }
 
 fn quorate(message: &Message, url: Option<String>) -> Value {

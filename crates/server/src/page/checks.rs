@@ -27,7 +27,7 @@ fn row(told: &AlertStatus) -> Markup {
     let alert = &told.alert;
     html! { tr {
         th scope="row" data-label="Alert" {
-            a href={ "/runbooks/" (alert.key.rule) } title="Open the runbook" { (alert.key.rule) }
+            a href={ "/runbooks/" (alert.key.finding()) } title="Open the runbook" { (alert.key.rule) }
             @if !alert.key.subject.is_empty() { span.soft { " " (alert.key.subject) } } }
         td data-label="State" { @match told.stage {
             Stage::Firing => (tag(alert.severity.into(), alert.severity.as_str())),
@@ -51,7 +51,7 @@ pub(super) fn runbook(name: &str) -> (StatusCode, Markup) {
     let status = if text.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
     let content = html! { section.ask {
         h1 { (name) }
-        @match text {
+        @match text.as_deref() {
             Some(text) => pre { (text.split_once('\n').map_or(text, |(_, rest)| rest.trim())) },
             None => p {
                 "There is no such runbook: " code { "quorate alerts runbook" } " lists all."

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use quorate_api::status::{self as operate, ClusterStatus, Member, Stage};
 use quorate_core::NodeId;
+use quorate_core::authority::Phase;
 use quorate_core::because::list;
+use quorate_core::claim::{self, CLIENTS, COMMITS, Claim, TAKEOVER};
 use quorate_core::finding::Finding;
 use quorate_core::state::NodeKind;
 use quorate_core::status::Doing;
@@ -58,7 +60,13 @@ fn of_status(status: &ClusterStatus) -> Verdict {
     let writer = operate::writes(status);
     troubles.sort_by_key(|t| std::cmp::Reverse(t.level));
     let worst = troubles.first().map_or(Level::Good, |t| t.level);
-    Verdict { level: worst, sentence: sentence(status, writer, worst, &troubles), troubles }
+    let level = if doubt(status).is_some() { worst.max(Level::Notice) } else { worst };
+    Verdict { level, sentence: sentence(status, writer, worst, &troubles), troubles }
+}
+
+/// The first claim that is not confirmed.
+fn doubt(status: &ClusterStatus) -> Option<&Claim> {
+    status.claims.iter().find(|claim| claim.verdict != claim::Verdict::Confirmed)
 }
 
 /// Whether a node reports to this one.
@@ -78,7 +86,14 @@ fn no_writer(status: &ClusterStatus) -> String {
         return "No node takes writes: an election is under way.".to_owned();
     };
     if is_heard(status, writer) {
-        return format!("No node takes writes: {writer} is becoming the writer.");
+        let doing = status.nodes.get(&writer).and_then(|it| Some(it.status.as_ref()?.doing));
+        let state = match (status.phase, doing) {
+            (_, Some(Doing::Opening)) => "is elected, but does not serve yet",
+            (_, Some(Doing::Fenced | Doing::Broken)) | (Phase::Serving, _) => "has stopped serving",
+            _ => "is becoming the writer",
+        };
+        let paused = if status.paused { ", and automation is paused" } else { "" };
+        return format!("No node takes writes: {writer} {state}{paused}.");
     }
     let gone = status.nodes.get(&writer).is_none_or(|m| m.gone);
     let lost = match gone {
@@ -105,19 +120,37 @@ fn sentence(
         1 => format!("is one {noun}"),
         n => format!("are {n} {noun}s"),
     };
-    match level {
-        Level::Good => {
-            let followers: BTreeSet<NodeId> = data_nodes(status).filter(|n| *n != writer).collect();
-            let stream = if followers.len() == 1 { "streams" } else { "stream" };
-            match followers.len() {
-                0 => format!("All is well: {writer} writes. There is no standby."),
-                1..=4 => format!("All is well: {writer} writes, {} {stream}.", list(&followers)),
-                n => format!("All is well: {writer} writes, {n} standbys stream."),
-            }
+    let is_felt = |claim: &&Claim| {
+        claim.verdict == claim::Verdict::Refuted && [COMMITS, CLIENTS].contains(&claim.id.as_str())
+    };
+    if let Some(claim) = status.claims.iter().find(is_felt) {
+        let mut letters = claim.evidence.chars();
+        let first = letters.next().unwrap_or_default().to_ascii_uppercase();
+        return format!("{first}{}.", letters.as_str());
+    }
+    match (level, doubt(status)) {
+        (Level::Critical, _) => format!("{writer} writes, but there {}.", some("critical problem")),
+        (Level::Warning, _) => format!("{writer} writes, but there {}.", some("warning")),
+        (_, Some(claim)) => {
+            let (words, evidence) = (claim.words(), &claim.evidence);
+            format!("{writer} is the writer, but it is not confirmed that {words}: {evidence}.")
         }
-        Level::Notice => format!("All is well: {writer} writes. There {}.", some("note")),
-        Level::Warning => format!("{writer} writes, but there {}.", some("warning")),
-        Level::Critical => format!("{writer} writes, but there {}.", some("critical problem")),
+        (Level::Good, None) => all_is_well(status, writer),
+        (Level::Notice, None) => format!("{} There {}.", all_is_well(status, writer), some("note")),
+    }
+}
+
+fn all_is_well(status: &ClusterStatus, writer: NodeId) -> String {
+    let standbys: BTreeSet<NodeId> = data_nodes(status).filter(|n| *n != writer).collect();
+    let stream = if standbys.len() == 1 { "streams" } else { "stream" };
+    // An older release sends no claims.
+    let has_successor =
+        status.claims.is_empty() || status.claims.iter().any(|it| it.id == TAKEOVER);
+    let successor = if has_successor { "" } else { " No standby may take over." };
+    match standbys.len() {
+        0 => format!("All is well: {writer} writes. There is no standby."),
+        1..=4 => format!("All is well: {writer} writes, {} {stream}.{successor}", list(&standbys)),
+        n => format!("All is well: {writer} writes, {n} standbys stream.{successor}"),
     }
 }
 

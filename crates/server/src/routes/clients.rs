@@ -1,7 +1,9 @@
-//! Routes that list the clients of all gateways, and end a role's sessions. They need no majority
+//! Routes that list the clients of all gateways, and end their sessions. They need no majority
 //! and no writer, and name each node that does not answer.
 
 mod local;
+pub(crate) mod owners;
+mod sessions;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,6 +17,7 @@ use quorate_core::state::Change;
 use quorate_core::{Because, NodeId};
 use tokio::time::timeout;
 
+use self::sessions::Sessions;
 use crate::context::{Api, Nodes, Reply, Routes, propose};
 use crate::web::problem::{refused, unavailable};
 
@@ -52,8 +55,7 @@ pub(crate) async fn report(api: &Api, query: &ClientsQuery) -> ClientsReport {
 }
 
 async fn terminate(api: Api, request: TerminateRequest) -> Reply<TerminateClients> {
-    let role = &request.role;
-    local::check_role(role)?;
+    let sessions = Sessions::of(&request)?;
     let here = Box::pin(local::terminate(api.clone(), request.clone()));
     let failed = |problem| NodeTerminated { problems: vec![problem], ..NodeTerminated::default() };
     let nodes =
@@ -64,13 +66,24 @@ async fn terminate(api: Api, request: TerminateRequest) -> Reply<TerminateClient
     for (name, node) in &nodes {
         problems.extend(node.problems.iter().map(|problem| format!("{name} ({problem})")));
     }
-    let has_role = nodes.values().filter_map(|node| node.has_role).max();
-    if total == 0 && problems.is_empty() && has_role == Some(false) {
-        return Err(refused(format!("there is no role {role}: see `quorate clients`")));
+    if sessions.is_single() && total > 0 {
+        // The other nodes cannot have it too.
+        problems.clear();
+    }
+    if total == 0 && problems.is_empty() {
+        let has_role = nodes.values().filter_map(|node| node.has_role).max();
+        match sessions {
+            Sessions::Role(_) if has_role != Some(false) => {}
+            Sessions::Application(_) => {
+                return Err(refused(format!("{sessions} has no client: see `quorate clients`")));
+            }
+            Sessions::Role(_) | Sessions::Client(_) | Sessions::Process(..) => {
+                return Err(refused(format!("there is no {sessions}: see `quorate clients`")));
+            }
+        }
     }
 
-    let clients = if total == 1 { "client" } else { "clients" };
-    let mut text = format!("disconnected {total} {clients} of role {role}");
+    let mut text = sessions.outcome(total);
     if !problems.is_empty() {
         text += &format!(", but sessions may remain on {}", problems.join(" and "));
     }

@@ -1,12 +1,13 @@
-//! PostgreSQL's own metrics, statements and tables. The reports need no majority and no writer.
+//! PostgreSQL's own metrics, statements, tables and sessions. The reports need no majority and no writer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate_agent::Node;
+use quorate_agent::Agent;
+use quorate_agent::features::vitals::Host;
 use quorate_agent::node::wall_millis;
 use quorate_api::Endpoint;
 use quorate_api::database::{DatabaseLoad, DatabaseReport, LocalDatabaseLoad, NewWriter};
@@ -17,7 +18,7 @@ use quorate_api::queries::{
 use quorate_api::status::ClusterStatus;
 use quorate_core::NodeId;
 use quorate_core::finding::Finding;
-use quorate_watch::{Family, Kind, Watch};
+use quorate_watch::{Family, Kind, Owner, Transaction, Watch};
 
 use crate::context::{Api, Nodes, Panel, Reply, Routes, Subsystem, writer_name};
 use crate::exposition::{Out, gauge, named_counter};
@@ -26,12 +27,32 @@ use crate::web::problem::{Problem, refused, unavailable};
 /// How long a node may take to answer: longer than it waits for its PostgreSQL.
 const ANSWER_WAIT: Duration = Duration::from_secs(10);
 
-/// `None` on a witness.
-pub(crate) struct Watching(Option<Watch>);
+pub(crate) struct Watching {
+    /// `None` on a witness.
+    watch: Option<Watch>,
+    host: Arc<Host>,
+    owners: Mutex<BTreeMap<Transaction, Owner>>,
+}
 
 impl Watching {
-    pub(super) fn new(node: &Node) -> Self {
-        Self(node.parts.database.clone().map(|server| Watch::start(node.parts.me, server)))
+    pub(super) fn new(agent: &Agent) -> Self {
+        let parts = &agent.node.parts;
+        Self {
+            watch: parts.database.clone().map(|server| Watch::start(parts.me, server)),
+            host: Arc::clone(&agent.vitals),
+            owners: Mutex::default(),
+        }
+    }
+
+    /// The transactions that findings name, or soon will, and whose clients are not known.
+    pub(crate) fn without_owner(&self) -> BTreeSet<Transaction> {
+        let mut culprits = self.watch.as_ref().map(Watch::culprits).unwrap_or_default();
+        self.owners().retain(|transaction, _| culprits.remove(transaction));
+        culprits
+    }
+
+    pub(crate) fn owners(&self) -> MutexGuard<'_, BTreeMap<Transaction, Owner>> {
+        self.owners.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -49,7 +70,9 @@ impl Subsystem for Watching {
     }
 
     fn findings(&self) -> Vec<Finding> {
-        Vec::new()
+        let Some(watch) = &self.watch else { return Vec::new() };
+        self.host.set_sessions_sampled(watch.is_sampled());
+        watch.findings(&self.owners())
     }
 
     /// A scrape awaits [`families`] instead.
@@ -65,7 +88,7 @@ impl Subsystem for Watching {
 
 fn watch(api: &Api) -> Result<&Watch, Problem> {
     api.subsystem::<Watching>()?
-        .0
+        .watch
         .as_ref()
         .ok_or_else(|| unavailable("a witness has no PostgreSQL"))
 }

@@ -1,4 +1,4 @@
-//! Reports a gateway that does not answer, and pools that lack server connections or one of the
+//! Reports a gateway that does not answer, is paused or is full, and pools that lack server connections or one of the
 //! operator's choices.
 
 use std::fmt;
@@ -60,8 +60,12 @@ impl Subsystem for Pools {
         let short = all.iter().take(POOLS_MAX).map(|short| finding(self.node.parts.me, short));
         let is_silent = self.meter.get().is_some_and(Meter::has_silent_thread);
         let silent = is_silent.then(|| silent(self.node.parts.me));
+        let meter = self.meter.get();
+        let paused = meter.is_some_and(Meter::is_paused).then(|| paused(self.node.parts.me));
+        let full = meter.is_some_and(Meter::is_full).then(|| full(self.node.parts.me));
         let unchosen = [lost_work_unchosen(&self.node), reuse_unchosen(&self.node)];
-        silent.into_iter().chain(short).chain(unchosen.into_iter().flatten()).collect()
+        let stopped = [silent, paused, full].into_iter().flatten();
+        stopped.chain(short).chain(unchosen.into_iter().flatten()).collect()
     }
 
     fn metrics(&self, _: &ClusterStatus, _: &mut Out<'_>) -> fmt::Result {
@@ -80,6 +84,19 @@ fn silent(gateway: NodeId) -> Finding {
         .about(gateway)
         .severity(Severity::Critical)
         .remedy("Send clients to other nodes. Check the host's memory, and restart Quorate there")
+}
+
+fn paused(gateway: NodeId) -> Finding {
+    let sentence = format!("PAUSE in the console of {gateway} holds that gateway's transactions");
+    let remedy = format!("On {gateway}, run `quorate psql -d quorate -c RESUME`");
+    Finding::new(AREA, "gateway-paused", sentence).about(gateway).remedy(remedy)
+}
+
+fn full(gateway: NodeId) -> Finding {
+    let sentence = format!("the gateway of {gateway} has too many clients, and rejects new ones");
+    let remedy = "Look for an application that leaks connections with `quorate clients`, or raise \
+                  gateway.clients_max and the limit of open files";
+    Finding::new(AREA, "gateway-full", sentence).about(gateway).remedy(remedy)
 }
 
 /// The writer's node reports this once all nodes are upgraded: until then, the choice is rejected.

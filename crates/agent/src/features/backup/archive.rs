@@ -11,7 +11,7 @@ use quorate_backup::{Archiver, Progress};
 use quorate_core::backup::{ARCHIVE_FORMAT, ArchiveRecord, Gap, Lineage};
 use quorate_core::lag::Ends;
 use quorate_core::state::Left;
-use quorate_core::{Lsn, Term, TimelineId};
+use quorate_core::{Lsn, Moment, Term, TimelineId};
 use quorate_link::clock;
 use quorate_replication::Quorum;
 use tokio::sync::watch;
@@ -49,6 +49,12 @@ pub(super) struct Archiving {
     /// The cause of the last failure, without object names.
     cause: Option<String>,
     pub(super) gap: Option<Gap>,
+    /// Whether no listing has shown a backup after that gap.
+    pub(super) is_gap_open: bool,
+    /// While the archive has got nothing after a gap: since when the gap's first byte has waited.
+    pub(super) lacks_since: Option<Moment>,
+    /// Why the archive cannot be listed.
+    pub(super) read_error: Option<String>,
 }
 
 /// A writer's WAL and the archive that receives it.
@@ -180,9 +186,10 @@ pub async fn flush(backups: &Backups) -> Result<Lsn, String> {
     let database = node.parts.database.as_ref().filter(|_| state.authority.writer == Some(me));
     let database = database.ok_or_else(|| format!("{me} is not the writer: try again"))?;
     let end = database.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
+    let has_all = |it: &Archiving| it.stored >= end && it.lacks_since.is_none();
     let stored = async {
         loop {
-            if lock(&backups.archiving).as_ref().is_some_and(|a| a.stored >= end) {
+            if lock(&backups.archiving).as_ref().is_some_and(has_all) {
                 return;
             }
             backups.hurry.notify_one();
@@ -272,16 +279,31 @@ impl Backups {
                 error: None,
                 cause: None,
                 gap: None,
+                is_gap_open: false,
+                lacks_since: None,
+                read_error: None,
             });
         }
     }
 
     /// Records the archiver's progress.
     fn stored(&self, archiver: &Archiver) {
+        let skipped = archiver.skipped();
+        if let Some(gap) = skipped {
+            self.lacks(gap);
+        }
         let mut archiving = lock(&self.archiving);
         let Some(archiving) = archiving.as_mut() else { return };
         let before = std::mem::replace(&mut archiving.stored, archiver.stored());
-        if archiving.stored > before && archiving.error.take().is_some() {
+        if skipped.is_some() {
+            let now = clock::now();
+            let waited = archiving.ends.behind(before, now).time;
+            let since = Moment(now.0.saturating_sub(waited.as_nanos() as u64));
+            archiving.lacks_since.get_or_insert(since);
+            return;
+        }
+        let had_skipped = archiving.lacks_since.take().is_some();
+        if (had_skipped || archiving.stored > before) && archiving.error.take().is_some() {
             (archiving.cause, archiving.collides) = (None, false);
             tracing::info!(up_to = %archiving.stored, "this node archives WAL again");
         }
@@ -310,12 +332,12 @@ impl Backups {
     }
 
     fn lacks(&self, gap: Gap) {
+        let mut archiving = lock(&self.archiving);
+        let Some(archiving) = archiving.as_mut().filter(|it| it.gap != Some(gap)) else { return };
         tracing::warn!(
             from = %gap.from, to = %gap.to,
             "PostgreSQL removed WAL before this node archived it"
         );
-        if let Some(archiving) = lock(&self.archiving).as_mut() {
-            archiving.gap = Some(gap);
-        }
+        (archiving.gap, archiving.is_gap_open) = (Some(gap), true);
     }
 }

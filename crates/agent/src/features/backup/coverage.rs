@@ -1,10 +1,13 @@
 //! Keeps a summary of the archive's listing, which the writer's heartbeats carry to all nodes.
 
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use quorate_backup::{FullFolders, periodic_listing};
-use quorate_core::backup::{Coverage, Gap, Standing};
+use quorate_core::backup::{Coverage, Gap, Listing, Standing, restorable_backups};
 use quorate_core::drill::LastRestore;
+use quorate_core::human_readable::seconds;
 use quorate_core::state::{Left, State};
 use quorate_core::status::WriterStatus;
 use quorate_core::{Moment, Term, observed};
@@ -33,6 +36,7 @@ pub(super) async fn run(backups: Arc<Backups>) {
     let node = &backups.node;
     let mut last: Option<(Basis, Moment)> = None;
     let mut full = FullFolders::default();
+    let mut has_failed = false;
     loop {
         quorate_tasks::tick(COVERAGE_LOOK).await;
         let basis = basis(&backups);
@@ -40,34 +44,77 @@ pub(super) async fn run(backups: Arc<Backups>) {
         if !last.as_ref().is_some_and(|(old, _)| is_same(old)) {
             (last, *lock(&backups.coverage)) = (None, None);
         }
+        let is_outdated = backups.relist.swap(false, Ordering::Relaxed);
         let Some(basis) = basis else {
             node.state_is(|state| state.document().archive.to.is_some()).await;
             continue;
         };
         let is_fresh =
             |(old, at): &(Basis, Moment)| *old == basis && clock::now().since(*at) < COVERAGE_EVERY;
-        if last.as_ref().is_some_and(is_fresh) {
+        if !is_outdated && last.as_ref().is_some_and(is_fresh) {
             continue;
         }
         let (place, state) = (basis.place.clone(), node.parts.consensus.state());
         // Retention removes WAL from folders that were full, so any change forgets them.
-        let is_periodic = last.as_ref().is_some_and(|(old, _)| *old == basis);
+        let is_periodic = !is_outdated && last.as_ref().is_some_and(|(old, _)| *old == basis);
         let mut known = if is_periodic { full.clone() } else { FullFolders::default() };
+        let gap = basis.gap;
         let summarize = move || {
             let listing = periodic_listing(&*place.open()?, &state.authority, &mut known)?;
-            Ok((Coverage::of(&listing, wall_millis()), known))
+            let is_closed = gap.filter(|gap| has_backup_after(&listing, *gap));
+            Ok((Coverage::of(&listing, wall_millis()), is_closed, known))
         };
         let read = tokio::select! {
             read = apart(summarize) => read,
+            never = report_silence(&backups) => match never {},
             () = replaced(node, Some(&basis.place.to)) => continue,
         };
-        // After a failure, the coverage is unknown. The archiver reports the cause.
-        *lock(&backups.coverage) = read.as_ref().ok().map(|(coverage, _)| *coverage);
-        last = read.is_ok().then(|| (basis, clock::now()));
-        full = read.map(|(_, known)| known).unwrap_or_default();
-        if last.is_none() {
-            sleep(ARCHIVE_RETRY).await;
+        match read {
+            Ok((coverage, closed, known)) => {
+                backups.listed(coverage, closed);
+                (last, full, has_failed) = (Some((basis, clock::now())), known, false);
+            }
+            Err(failure) => {
+                // A single failure can be a file that retention has just removed.
+                backups.cannot_list(has_failed.then_some(failure.text));
+                (last, full, has_failed) = (None, FullFolders::default(), true);
+                sleep(ARCHIVE_RETRY).await;
+            }
         }
+    }
+}
+
+fn has_backup_after(listing: &Listing, gap: Gap) -> bool {
+    let usable = restorable_backups(listing);
+    listing.backups.iter().any(|backup| backup.from >= gap.to && usable.contains(&backup.id))
+}
+
+/// A listing that hangs is awaited, because each further one would take another thread.
+async fn report_silence(backups: &Backups) -> Infallible {
+    sleep(COVERAGE_EVERY).await;
+    backups.cannot_list(Some(format!("it has not answered for {}", seconds(COVERAGE_EVERY))));
+    std::future::pending().await
+}
+
+impl Backups {
+    /// Records a listing. `closed` is the gap that one of its backups follows.
+    fn listed(&self, coverage: Coverage, closed: Option<Gap>) {
+        *lock(&self.coverage) = Some(coverage);
+        if let Some(archiving) = lock(&self.archiving).as_mut() {
+            archiving.read_error = None;
+            archiving.is_gap_open &= archiving.gap != closed;
+        }
+    }
+
+    /// Forgets the last listing, which proves nothing any more.
+    fn cannot_list(&self, error: Option<String>) {
+        *lock(&self.coverage) = None;
+        let mut archiving = lock(&self.archiving);
+        let Some((archiving, error)) = archiving.as_mut().zip(error) else { return };
+        if archiving.read_error.is_none() && archiving.error.is_none() {
+            tracing::warn!(error, "cannot read the archive, trying again");
+        }
+        archiving.read_error = Some(error);
     }
 }
 

@@ -7,6 +7,7 @@ use quorate_core::limits::DOCUMENTS_MAX;
 use tokio::time::sleep;
 
 use super::{Backups, Place, apart, lock, replaced, writable};
+use crate::shared::background::Task;
 use crate::shared::limits::{ARCHIVE_LOOK, ARCHIVE_RETRY};
 
 /// Runs until the process ends. The writer's node alone stores, once it archives WAL there.
@@ -14,7 +15,11 @@ pub(super) async fn run(backups: Arc<Backups>) {
     let node = &backups.node;
     let mut stored: Option<(Place, u64)> = None;
     let mut logged = String::new();
+    let mut has_failed = false;
     loop {
+        if !std::mem::take(&mut has_failed) {
+            node.background.rest(&Task::ArchiveDocument);
+        }
         node.state_is(|state| state.document().archive.to.is_some()).await;
         quorate_tasks::tick(ARCHIVE_LOOK).await;
         let state = node.parts.consensus.state();
@@ -33,6 +38,8 @@ pub(super) async fn run(backups: Arc<Backups>) {
             result = apart(store) => result,
             () = replaced(node, Some(&to)) => continue,
         };
+        backups.note(Task::ArchiveDocument, &result);
+        has_failed = result.is_err();
         let Err(failure) = result else {
             (stored, logged) = (wanted, String::new());
             continue;
@@ -46,5 +53,6 @@ pub(super) async fn run(backups: Arc<Backups>) {
             );
         }
         sleep(ARCHIVE_RETRY).await;
+        has_failed &= node.parts.consensus.state().document().archive.to.is_some();
     }
 }

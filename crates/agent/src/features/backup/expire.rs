@@ -1,21 +1,27 @@
 //! Removes expired backups and WAL. [`retain`] selects them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use quorate_api::backups::{Expired, Removed};
+use quorate_backup::{Store, StoreError, expire_points};
 use quorate_core::Because;
-use quorate_core::backup::{Removal, retain};
+use quorate_core::backup::{Object, Removal, retain};
 use quorate_core::coordinator::Peer;
 use quorate_core::drill::Drill;
 use quorate_core::state::{Change, WallMillis};
 use quorate_link::clock;
 use tokio::time::{sleep, timeout};
 
-use super::{Backups, apart, copier, replaced, writable};
+use super::{Backups, Failure, apart, copier, replaced, writable};
 use crate::node::{Node, wall_millis};
+use crate::shared::background::Task;
 use crate::shared::limits::{
-    ARCHIVE_ANSWER_WAIT, ARCHIVE_FLUSH_WAIT, BACKUP_LOOK, COPIER_SILENT, EXPIRE_EVERY,
+    ARCHIVE_ANSWER_WAIT, ARCHIVE_FLUSH_WAIT, BACKUP_LOOK, BACKUP_RETRY, COPIER_SILENT, EXPIRE_EVERY,
 };
+
+/// After so many failures a pass ends, because the archive is probably away.
+const FAILED_REMOVALS_MAX: usize = 16;
 
 /// Runs until the process ends. The writer's node alone removes: once a day, after each backup, and when the
 /// cluster document has other settings for backups.
@@ -24,15 +30,19 @@ pub(super) async fn run(backups: Arc<Backups>) {
     let mut last = clock::now();
     let (mut seen, mut used) = (None, None);
     let mut logged = String::new();
+    let mut pause = EXPIRE_EVERY;
     loop {
         sleep(BACKUP_LOOK).await;
         let state = node.parts.consensus.state();
         let newest = state.events.iter().rev().find(|event| event.kind == "backup").map(|e| e.seq);
         let document = state.document();
         let is_new = newest > seen || used.as_ref() != Some(&document.backup);
-        let is_due = is_new || clock::now().since(last) >= EXPIRE_EVERY;
+        let is_due = is_new || clock::now().since(last) >= pause;
         // A new archive has no record until the archiver has begun.
         let writes = node.serves(&state).is_some() && backups.coverage().is_some();
+        if !writes {
+            node.background.rest(&Task::Retention);
+        }
         if !is_due || !writes || in_use(node).is_some() {
             continue;
         }
@@ -41,7 +51,13 @@ pub(super) async fn run(backups: Arc<Backups>) {
             expired = expire(&backups, false) => expired,
             () = replaced(node, document.archive.to.as_deref()) => continue,
         };
-        match expired.map_or_else(Some, |expired| expired.held.map(|held| held.sentence)) {
+        let obstacle = obstacle(&backups, &expired);
+        pause = match obstacle {
+            None => EXPIRE_EVERY,
+            Some(_) if pause == EXPIRE_EVERY => BACKUP_LOOK,
+            Some(_) => (pause * 2).min(BACKUP_RETRY),
+        };
+        match obstacle {
             None => logged.clear(),
             Some(why) if why == logged => {}
             Some(why) => {
@@ -50,6 +66,16 @@ pub(super) async fn run(backups: Arc<Backups>) {
             }
         }
     }
+}
+
+/// Why a pass has left expired files in the archive. If that lasts, it is a finding.
+fn obstacle(backups: &Backups, expired: &Result<Expired, String>) -> Option<String> {
+    let why = match expired {
+        Ok(expired) => expired.held.as_ref().map(|held| held.sentence.clone()),
+        Err(error) => Some(error.clone()),
+    };
+    backups.note(Task::Retention, &why.clone().map_or(Ok(()), |why| Err(why.into())));
+    why
 }
 
 /// The running backup or drill, which may still read expired files.
@@ -81,6 +107,9 @@ pub async fn expire_for_operator(backups: &Backups, dry_run: bool) -> Result<Exp
         return Err(format!("{why}: try again afterwards"));
     }
     let expired = timeout(ARCHIVE_ANSWER_WAIT, expire(backups, dry_run)).await;
+    if let Some(expired) = expired.as_ref().ok().filter(|_| !dry_run) {
+        obstacle(backups, expired);
+    }
     expired.unwrap_or_else(|_| {
         Err("the archive is slow: any removal continues in the background; try again later"
             .to_owned())
@@ -92,13 +121,13 @@ async fn expire(backups: &Backups, dry_run: bool) -> Result<Expired, String> {
     let place = writable(backups, ARCHIVE_FLUSH_WAIT).await?;
     let state = node.parts.consensus.state();
     let (spec, now) = (state.document().backup.clone(), earliest(node));
-    let expired = apart(move || {
+    let (expired, removed) = apart(move || {
         let store = place.open()?;
         let listing = quorate_backup::own_listing(&*store, &state.authority)?;
         let mut expired = Expired::default();
         // Without any backup there is nothing to hold, and nothing to remove.
         let Some(newest) = listing.backups.iter().map(|backup| backup.ended).max() else {
-            return Ok(expired);
+            return Ok((expired, Ok(())));
         };
         // A clock that is behind the newest backup is slow.
         let now = now.max(newest.min(wall_millis()));
@@ -106,18 +135,21 @@ async fn expire(backups: &Backups, dry_run: bool) -> Result<Expired, String> {
             expired.held = Some(because);
             Vec::new()
         });
-        for Removal { objects, because } in removals {
-            for object in objects.iter().filter(|_| !dry_run) {
-                store.remove(&object.name(listing.record.segment_bytes))?;
-            }
-            expired.removed.push(Removed { objects: objects.len(), because });
-        }
+        let mut removed = Ok(());
         if !dry_run && expired.held.is_none() {
-            quorate_backup::expire_points(&*store, &listing)?;
+            let files = remove(&*store, &removals, listing.record.segment_bytes);
+            removed = files.map_err(Into::into).and_then(|()| expire_points(&*store, &listing));
         }
-        Ok(expired)
+        let line = |Removal { objects, because }| Removed { objects: objects.len(), because };
+        expired.removed = removals.into_iter().map(line).collect();
+        Ok((expired, removed))
     })
     .await?;
+    if let Err(error) = removed {
+        // Other files may be gone, so the last listing is outdated.
+        backups.relist.store(true, Ordering::Relaxed);
+        return Err(Failure::from(error).into());
+    }
     if !dry_run && !expired.removed.is_empty() {
         let objects: usize = expired.removed.iter().map(|removed| removed.objects).sum();
         for removed in &expired.removed {
@@ -128,4 +160,24 @@ async fn expire(backups: &Backups, dry_run: bool) -> Result<Expired, String> {
         node.record(Change::Note { kind: "expired".to_owned(), because }).await;
     }
     Ok(expired)
+}
+
+/// Goes on after a file that cannot be removed, which would otherwise keep all later ones for ever.
+/// Returns the first error.
+fn remove(store: &dyn Store, removals: &[Removal], segment_bytes: u64) -> Result<(), StoreError> {
+    let mut errors = Vec::new();
+    for removal in removals {
+        for object in &removal.objects {
+            if errors.len() >= FAILED_REMOVALS_MAX {
+                break;
+            }
+            let Err(error) = store.remove(&object.name(segment_bytes)) else { continue };
+            errors.push(error);
+            // A backup that is still listed keeps its files.
+            if matches!(object, Object::Record(_)) {
+                break;
+            }
+        }
+    }
+    errors.into_iter().next().map_or(Ok(()), Err)
 }

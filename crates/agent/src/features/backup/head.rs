@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use super::folder::{Admission, leave, left};
 use super::{Backups, Failure, Place, apart, flush, lock, replaced};
 use crate::node::wall_millis;
+use crate::shared::background::Task;
 use crate::shared::limits::{ARCHIVE_LOOK, ARCHIVE_STOP_WAIT, FOLDER_LOOK};
 
 /// The watch over one folder in one term.
@@ -38,6 +39,9 @@ struct Watch {
 pub(super) async fn run(backups: Arc<Backups>) {
     let mut last: Option<Watch> = None;
     loop {
+        if current(&backups).is_none() {
+            backups.node.background.rest(&Task::ArchiveHead);
+        }
         backups.node.state_is(|state| state.document().archive.to.is_some()).await;
         quorate_tasks::tick(ARCHIVE_LOOK).await;
         let Some((place, _, Head { term, .. })) = current(&backups) else { continue };
@@ -63,7 +67,7 @@ pub(super) async fn run(backups: Arc<Backups>) {
             looked = watch.look(&backups) => looked,
             () = replaced(&backups.node, Some(&place.to)) => continue,
         };
-        // The archiver reports an archive that cannot be used.
+        backups.note(Task::ArchiveHead, &looked);
         if let Err(Failure { text: error, .. }) = looked {
             tracing::debug!(error, "cannot check the archive's folder, or write head.json");
             (watch.store, watch.head_due) = (None, watch.head_due.max(watch.look_due));
@@ -171,7 +175,7 @@ fn current(backups: &Backups) -> Option<(Place, Admission, Head)> {
     let archiving = archiving.as_mut().filter(|a| a.term == term && a.stored.0 > 0)?;
     let (place, admission) = archiving.opened.clone()?;
     archiving.ends.note(released, now);
-    let age = archiving.ends.age(archiving.stored, now);
+    let age = archiving.ends.age(archiving.stored, now).filter(|_| archiving.lacks_since.is_none());
     let behind = age.map_or(at, |age| age.as_millis() as u64 + HEAD_FLUSH_MARGIN_MS);
     let head = Head {
         term,

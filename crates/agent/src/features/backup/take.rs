@@ -28,6 +28,7 @@ use super::{
 };
 use crate::database::Database;
 use crate::node::{Node, wall_millis};
+use crate::shared::background::Task;
 use crate::shared::limits::{
     BACKUP_CHECKPOINT_WAIT, BACKUP_FOLDER_WAIT, BACKUP_LOOK, BACKUP_RETRY, BACKUP_WAL_LOOK,
     BACKUP_WAL_WAIT,
@@ -358,16 +359,16 @@ pub(super) async fn run(backups: Arc<Backups>) {
         }
         let is_ours = || chosen(node, &[]).is_ok_and(|(name, _)| name == node.parts.me);
         let rests = memory.tried.is_some_and(|at| clock::now().since(at) < BACKUP_RETRY);
-        if to.is_none() || rests || copier(node).is_some() || !is_ours() {
-            continue;
-        }
-        if writable(&backups, Duration::ZERO).await.is_err() {
+        let is_turn = to.is_some() && !rests && copier(node).is_none() && is_ours();
+        if !is_turn || writable(&backups, Duration::ZERO).await.is_err() {
+            node.background.rest(&Task::BackupSchedule);
             continue;
         }
         let due = tokio::select! {
             due = memory.is_due(&backups, &state) => due,
             () = replaced(node, to.as_deref()) => continue,
         };
+        backups.note(Task::BackupSchedule, &due.clone().map_err(super::Failure::from));
         match due {
             Ok(None) => {}
             Ok(Some(why)) => {
@@ -377,7 +378,6 @@ pub(super) async fn run(backups: Arc<Backups>) {
                     tracing::info!(why, "cannot start the backup");
                 }
             }
-            // The writer's archiver reports the same.
             Err(error) => tracing::debug!(error, "cannot find out whether a backup is due"),
         }
     }

@@ -8,11 +8,9 @@ fn an_archive_that_lacks_a_minute_is_reported_with_the_reason() {
     let mut late = |since_ms, error: Option<&str>| {
         let status = world.status("n1");
         let archived = Archived {
-            timeline: crate::TimelineId(2),
-            end: crate::Lsn(1),
             since_ms,
             error: error.map(str::to_owned),
-            gap: None,
+            ..Archived::up_to(crate::TimelineId(2), crate::Lsn(1))
         };
         status.writer.get_or_insert_default().archived = Some(archived);
         world.found().get(&Key { rule: Rule::ArchiveBehind, subject: "n1".to_owned() }).cloned()

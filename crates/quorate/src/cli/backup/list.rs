@@ -181,11 +181,8 @@ mod tests {
             archive: "/mnt/backups/01e708636741a49d".to_owned(),
             writer: Some(node("n1")),
             archived: Some(Archived {
-                timeline: TimelineId(2),
-                end: Lsn(0x2_0000_0000),
                 since_ms: 700,
-                error: None,
-                gap: None,
+                ..Archived::up_to(TimelineId(2), Lsn(0x2_0000_0000))
             }),
             restorable: Restorable { spans: vec![span], gaps: Vec::new() },
             backups: vec![BackupLine { record, wal: 1 << 30, restorable: true, kept: None }],

@@ -35,6 +35,39 @@ fn a_healthy_cluster_has_no_troubles() {
 }
 
 #[test]
+fn the_headline_is_not_green_without_evidence() {
+    expect![[r#"
+        n1 is the writer, but it is not confirmed that commits succeed: n1 has no recent sample of its sessions.
+    "#]]
+    .assert_eq(&top(|status| said(status, "n1").vitals.sessions_sampled = false));
+}
+
+#[test]
+fn the_headline_says_what_clients_see() {
+    let with = |finding: Finding| top(|status| said(status, "n1").vitals.findings.push(finding));
+    let blocked = Finding::new("database", "clients-blocked", "…").about("n2/4711");
+    assert!(with(blocked).starts_with("Clients wait for a lock on n2.\n"));
+    let stopped = Finding::new("slots", "writes-stopped", "…").critical();
+    assert!(with(stopped).starts_with("Writes fail on n1, because a disk is almost full.\n"));
+}
+
+#[test]
+fn a_note_does_not_hide_that_there_is_no_standby() {
+    let text = top(|status| {
+        let n1 = node("n1");
+        status.nodes.retain(|name, _| *name == n1);
+        status.voters = [n1].into();
+        status.authority.rules[0].policy = quorate_core::Policy::Copies(1);
+        let note = Finding::new("cluster", "drill", "a drill runs").severity(Severity::Info);
+        said(status, "n1").vitals.findings.push(note);
+    });
+    assert!(
+        text.starts_with("All is well: n1 writes. There is no standby. There is one"),
+        "{text}"
+    );
+}
+
+#[test]
 fn a_problem_of_a_subsystem_on_another_node_changes_the_headline() {
     let broken = Finding::new("tables", "tables-unavailable", "requests fail").critical();
     expect![[r#"
@@ -73,7 +106,7 @@ fn a_node_that_is_cut_off_names_no_writer() {
 #[test]
 fn a_node_that_takes_over_shows_its_progress() {
     expect![[r#"
-        No node takes writes: n1 is becoming the writer.
+        No node takes writes: n1 is elected, but does not serve yet.
         critical: n1 knows no serving writer: n1 won the election for term 3, but does not serve yet. Cause: waiting for the term's first commit. See `quorate alerts runbook writer-down`
     "#]].assert_eq(&top(|status| {
         status.phase = Phase::Granted;
@@ -194,6 +227,7 @@ fn each_finding_has_one_severity_in_the_api_the_page_metrics_and_alerts() {
         wraparound            critical  wraparound
         writer-down           critical  writer-down
         writes-stopped        critical  writes-stopped/n1
+        zone-loss             warning   attention/zone-loss
     "#]]
     .assert_eq(&table);
 }
@@ -206,9 +240,9 @@ fn the_table_of_findings_is_complete_and_agrees_with_the_runbook() {
     for id in rules.map(Rule::as_str).chain(WITHOUT_ALERT) {
         assert!(ids.contains(id), "the fixture lacks {id}");
     }
-    let runbook = quorate_advisor::runbooks::page("attention").unwrap();
     let is_attention = |f: &&Finding| Condition::of(f).is_some_and(|c| c.0.rule == Rule::Attention);
     for Finding { id, severity, .. } in findings.iter().filter(is_attention) {
-        assert!(runbook.contains(&format!("| `{id}` | {severity} |")), "the runbook lacks {id}");
+        let runbook = quorate_advisor::runbooks::page(id).unwrap_or_default();
+        assert!(runbook.contains(&format!("Severity: {severity}")), "the runbook lacks {id}");
     }
 }

@@ -10,14 +10,14 @@ use quorate_api::clients::{
     NodeTerminated, ServerProcess, TerminateLocalClients, TerminateRequest,
 };
 use quorate_core::NodeId;
-use quorate_gateway::limits::{CONSOLE_DATABASE, NAME_MAX, SIGNAL_WAIT};
-use quorate_gateway::{Activity, ClientSnapshot};
+use quorate_gateway::limits::{CONSOLE_DATABASE, SIGNAL_WAIT};
+use quorate_gateway::{Activity, ClientSnapshot, Clients};
 use quorate_postgres::Backend;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
+use super::Sessions;
 use crate::context::{Api, Reply};
-use crate::web::problem::{Problem, refused};
 
 /// How long the gateway or PostgreSQL may take to answer, and processes to end.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
@@ -25,6 +25,7 @@ const ANSWER_WAIT: Duration = Duration::from_secs(3);
 const COUNT_EVERY: Duration = Duration::from_millis(50);
 
 const SILENT_GATEWAY: &str = "its gateway does not answer";
+const LASTING_PROCESS: &str = "a server process has not ended: its commit may wait for standbys";
 const SILENT_SERVER: &str = "its PostgreSQL does not answer";
 
 /// One list at a time, because anybody can ask for one, and each needs a connection to PostgreSQL.
@@ -58,16 +59,20 @@ pub(super) async fn list(api: Api, query: ClientsQuery) -> Reply<LocalClients> {
     Ok(answer)
 }
 
-/// Disconnects the role's clients, and then ends its other processes: a statement can outlive its
+/// Disconnects clients. Of a role, it then ends the other processes too: a statement can outlive its
 /// client, or belong to a gateway that does not answer.
-pub(super) async fn terminate(
-    api: Api,
-    TerminateRequest { role }: TerminateRequest,
-) -> Reply<TerminateLocalClients> {
-    check_role(&role)?;
+pub(super) async fn terminate(api: Api, request: TerminateRequest) -> Reply<TerminateLocalClients> {
+    let sessions = Sessions::of(&request)?;
+    let clients = match sessions.clone() {
+        Sessions::Role(role) => Clients::Role(role),
+        Sessions::Application(name) => Clients::Application(name),
+        Sessions::Client(id) => Clients::Id(id),
+        Sessions::Process(node, pid) => return Ok(terminate_process(&api, node, pid).await),
+    };
     let began = wall_millis();
     let mut answer = NodeTerminated::default();
-    if let Ok(Some(clients)) = timeout(SIGNAL_WAIT + ANSWER_WAIT, api.door.terminate(&role)).await {
+    if let Ok(Some(clients)) = timeout(SIGNAL_WAIT + ANSWER_WAIT, api.door.terminate(clients)).await
+    {
         answer.ended = clients.ended;
         if clients.remaining > 0 {
             answer.problems.push(format!("{} of its clients may still work", clients.remaining));
@@ -75,13 +80,14 @@ pub(super) async fn terminate(
     } else {
         answer.problems.push(SILENT_GATEWAY.to_owned());
     }
-    tracing::info!(%role, clients = answer.ended, "an operator ends the sessions of a role");
+    tracing::info!(%sessions, clients = answer.ended, "an operator ends sessions");
 
+    let Sessions::Role(role) = sessions else { return Ok(answer) };
     let Some(database) = running(&api) else { return Ok(answer) };
     let mut delay = SILENT_SERVER;
     let ended = Box::pin(async {
         while database.admin.terminate_backends(&role, began).await? > 0 {
-            delay = "a server process has not ended: its commit may wait for standbys";
+            delay = LASTING_PROCESS;
             sleep(COUNT_EVERY).await;
         }
         database.admin.login(&role).await
@@ -95,15 +101,25 @@ pub(super) async fn terminate(
     Ok(answer)
 }
 
-/// Rejects names that no client can have.
-pub(super) fn check_role(role: &str) -> Result<(), Problem> {
-    if role.is_empty() || role.len() > NAME_MAX || role.contains('\0') {
-        return Err(refused(format!("a role's name has 1 to {NAME_MAX} bytes, and no NUL")));
+/// Ends a process if it is this node's, and waits until it is gone.
+async fn terminate_process(api: &Api, node: NodeId, pid: i32) -> NodeTerminated {
+    let mut answer = NodeTerminated::default();
+    let Some(database) = running(api).filter(|_| node == api.node.parts.me) else { return answer };
+    let mut has_found = false;
+    let ended = Box::pin(async {
+        while database.admin.terminate_process(pid).await? {
+            has_found = true;
+            sleep(COUNT_EVERY).await;
+        }
+        Ok::<_, quorate_postgres::Error>(())
+    });
+    match timeout(ANSWER_WAIT, ended).await {
+        Ok(Ok(())) => answer.ended = has_found.into(),
+        Ok(Err(error)) => answer.problems.push(error.to_string()),
+        Err(_) if has_found => answer.problems.push(LASTING_PROCESS.to_owned()),
+        Err(_) => answer.problems.push(SILENT_SERVER.to_owned()),
     }
-    if role.starts_with(quorate_postgres::ROLE) {
-        return Err(refused("roles whose names begin with quorate are the cluster's own"));
-    }
-    Ok(())
+    answer
 }
 
 /// The node's PostgreSQL, unless it has none or that is shut down.

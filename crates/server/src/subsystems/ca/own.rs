@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use quorate_agent::Agent;
+use quorate_agent::shared::background::Task;
 use quorate_api::link::{NodeTrust, TrustReport};
 use quorate_core::NodeId;
 use quorate_core::state::{CertificateAuthority, Pins, State};
@@ -42,7 +43,9 @@ impl OwnTrust {
 
     pub(super) async fn run(self: Arc<Self>) {
         loop {
-            let problem = Box::pin(self.update()).await.err().map(|error| format!("{error:#}"));
+            let updated = Box::pin(self.update()).await.map_err(|error| format!("{error:#}"));
+            self.agent.node.background.note(Task::Certificate, &updated);
+            let problem = updated.err();
             if self.problem.send_replace(problem.clone()).is_none()
                 && let Some(error) = problem
             {

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::setup::{command, conda_programs, on_path, root, run};
 use crate::test::early_return;
 use crate::test::mark::Mark;
-use crate::{cycles, fuzz, scripts};
+use crate::{cycles, fuzz, manual, scripts};
 
 /// Crates without IO, clock, randomness, async and logging.
 const PURE: [&str; 8] =
@@ -141,6 +141,7 @@ fn tidy(root: &Path) -> Result<Vec<String>> {
         }
     }
     problems.extend(cycles::problems(&root.join("crates"))?);
+    problems.extend(manual::problems(root)?);
     Ok(problems)
 }
 

@@ -16,6 +16,7 @@ mod cycles;
 mod demo;
 mod drivers;
 mod fuzz;
+mod manual;
 mod metrics;
 mod notices;
 mod package;

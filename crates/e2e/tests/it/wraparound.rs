@@ -22,7 +22,7 @@ fn wait_warning(cluster: &Cluster, words: &str) -> Result<()> {
 
 /// Moves a stopped server's next transaction ID beyond the stop. `pg_resetwal` needs a primary that
 /// was shut down cleanly.
-fn use_up_ids(data: &Path) -> Result<()> {
+pub(crate) fn use_up_ids(data: &Path) -> Result<()> {
     let _ = std::fs::remove_file(data.join("standby.signal"));
     let recover = || -> Result<()> {
         let mut single = postgres::program("postgres")?;

@@ -4,7 +4,12 @@
 //! runs the commands of the finding or of its runbook as they are printed ([`Day::follow`],
 //! [`Day::run`]), and checks that the cluster is well and has its rows ([`Day::ends_well`]).
 
+mod archive;
 mod clients;
+mod hosts;
 mod operator;
+mod regions;
+mod slots;
+mod standbys;
 
 pub(crate) use operator::{Advice, Day};

@@ -31,6 +31,7 @@ const ORDERS_COUNT: &str = "SELECT count(*) FROM orders WHERE id <= 100";
 
 /// `sudo`, also for a test that does not run as root.
 const SUDO: &str = r#"#!/bin/sh
+unset PGHOST PGPORT PGUSER PGPASSWORD
 if [ "$1" = -u ]; then
     user=$2; shift 2
     [ "$(id -u)" = 0 ] && exec /usr/sbin/runuser -u "$user" -- "$@"
@@ -61,7 +62,12 @@ impl Day {
     /// Starts the cluster, whose writer is n1, and commits 100 orders.
     pub(crate) fn begin(intent: &str, builder: Builder) -> Result<Self> {
         let scenario = Scenario::new(intent);
-        let day = Self { cluster: builder.start()?, at: "n1".to_owned(), scenario };
+        Self::of(scenario, builder.start()?)
+    }
+
+    /// The same with a cluster that runs already.
+    pub(crate) fn of(scenario: Scenario, cluster: Cluster) -> Result<Self> {
+        let day = Self { cluster, at: "n1".to_owned(), scenario };
         std::fs::create_dir(day.programs())?;
         symlink(day.cluster.binary().path(), day.programs().join("quorate"))?;
         std::fs::write(day.programs().join("sudo"), SUDO)?;
@@ -78,6 +84,12 @@ impl Day {
     /// A superuser's session through the gateway of the operator's host.
     pub(crate) fn session(&self) -> Result<Session> {
         session(&self.cluster, &self.at)
+    }
+
+    /// A connection string for such a session.
+    pub(crate) fn connection_string(&self) -> Result<String> {
+        let (gateway, login) = (self.cluster.node(&self.at)?.gateway(), self.cluster.login());
+        Ok(format!("postgresql://{}:{}@{gateway}/{}", login.user, login.password, login.database))
     }
 
     /// Runs SQL in a session of its own. Returns the first value, if there is one.
@@ -143,6 +155,18 @@ impl Day {
         ensure!(is_printed, "`{command}` is not in: {}", advice.0);
         let fill = |text: String, (name, value): &(&str, &str)| text.replace(name, value);
         self.types(&values.iter().fold(command.to_owned(), fill))
+    }
+
+    /// Runs several commands that `advice` must print, and that have no placeholders.
+    pub(crate) fn run_all(&mut self, advice: &Advice, commands: &[&str]) -> Result<()> {
+        commands.iter().try_for_each(|command| self.run(advice, command, &[]).map(drop))
+    }
+
+    /// Waits until the first screen has no problem with this text.
+    pub(crate) fn no_longer_sees(&self, text: &str) -> Result<()> {
+        let is_over =
+            |screen: &str| !screen.is_empty() && !problems(screen).any(|it| it.contains(text));
+        self.watch(&format!("status no longer names {text:?}"), |it| is_over(it).then_some(()))
     }
 
     /// Runs a command of the shell or an SQL statement, which must succeed. Returns its output.

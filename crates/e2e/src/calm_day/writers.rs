@@ -1,9 +1,11 @@
-//! Watches the cluster's terms, and kills its writers.
+//! Watches the cluster's terms and findings, and kills its writers.
 
+use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use serde::Deserialize;
 
 use super::side::{ADMIN, APP, Side, run};
 use super::verdict::{Day, Death};
@@ -15,11 +17,30 @@ use crate::{Cluster, limits};
 pub(super) const LOOK: Duration = Duration::from_millis(500);
 /// How long a successor may take. It may first have to replay the chores' WAL on a busy host.
 const SUCCESSION: Duration = Duration::from_secs(60);
+/// Findings for which no chore and no death gives a cause.
+const FALSE_ALARMS: [&str; 5] =
+    ["gateway-full", "gateway-paused", "sequence-ends", "task-failing", "transaction-old"];
+
+#[derive(Deserialize)]
+struct Findings {
+    #[serde(default)]
+    findings: Vec<Finding>,
+}
+
+#[derive(Deserialize)]
+struct Finding {
+    id: String,
+    subject: String,
+    sentence: String,
+}
 
 pub(super) struct Writers<'a> {
     cluster: &'a mut Cluster,
     side: &'a Side,
     term: u64,
+    /// The IDs and subjects of the findings at the last look.
+    findings: BTreeSet<(String, String)>,
+    false_alarm: Option<String>,
     /// Has the terms and deaths so far.
     pub day: Day,
 }
@@ -28,7 +49,8 @@ impl<'a> Writers<'a> {
     pub(super) fn watch(cluster: &'a mut Cluster, side: &'a Side) -> Result<Self> {
         let status = cluster.wait_healthy()?;
         side.state().writer = status.writer.unwrap_or_default();
-        Ok(Self { cluster, side, term: status.term, day: Day::default() })
+        let (findings, false_alarm) = Default::default();
+        Ok(Self { cluster, side, term: status.term, findings, false_alarm, day: Day::default() })
     }
 
     /// Asks one node for the status, and records a new term.
@@ -36,6 +58,7 @@ impl<'a> Writers<'a> {
         let node = self.cluster.node(self.side.entrance(0).0).ok()?;
         let page = status::get_within(node.web(), "/api/status", limits::PAGE).ok()?;
         let status: Status = serde_json::from_str(&page).ok()?;
+        self.note_findings(serde_json::from_str(&page).ok()?);
         if status.term > self.term {
             self.term = status.term;
             self.day.terms.push((self.side.began.elapsed(), status.term));
@@ -45,6 +68,20 @@ impl<'a> Writers<'a> {
             writer.clone_into(&mut self.side.state().writer);
         }
         Some(status)
+    }
+
+    fn note_findings(&mut self, Findings { findings }: Findings) {
+        let before = std::mem::take(&mut self.findings);
+        for Finding { id, subject, sentence } in findings {
+            if FALSE_ALARMS.contains(&id.as_str()) {
+                self.false_alarm = Some(sentence.clone());
+            }
+            let key = (id, subject);
+            if !before.contains(&key) {
+                self.side.note(&format!("finding {}: {sentence}", key.0));
+            }
+            self.findings.insert(key);
+        }
     }
 
     /// Kills the writer, waits for a successor if one was promised, and starts the node again.
@@ -76,6 +113,9 @@ impl<'a> Writers<'a> {
         let healthy = wait_healthy(self.cluster);
         self.look();
         self.side.state().absent = None;
+        if let Some(sentence) = &self.false_alarm {
+            anyhow::bail!("status has raised a false alarm: {sentence}");
+        }
         healthy
     }
 

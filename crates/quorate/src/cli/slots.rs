@@ -18,6 +18,9 @@ use super::api_client::{self, Failure};
 use super::operate::confirm;
 use super::{Global, SlotsArgs, SlotsCommand};
 
+/// How long a slot that somebody has just created may be missing from its node's report.
+const NEW_SLOT_WAIT: Duration = Duration::from_secs(3);
+
 /// Runs one `slots` command.
 pub(crate) async fn slots(global: &Global, args: SlotsArgs) -> Result<()> {
     match args.command {
@@ -96,7 +99,11 @@ async fn edit(
 }
 
 async fn drop_slot(global: &Global, name: &str, node: Option<NodeId>, yes: bool) -> Result<()> {
-    let report = report(global, node).await?;
+    let mut report = self::report(global, node).await?;
+    if report.slots.iter().all(|s| s.slot.name != name) {
+        tokio::time::sleep(NEW_SLOT_WAIT).await;
+        report = self::report(global, node).await?;
+    }
     let there = report.slots.iter().find(|s| s.slot.name == name);
     let on = report.node;
     let standing =

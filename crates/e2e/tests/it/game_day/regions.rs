@@ -1,6 +1,6 @@
 //! Regions that disagree, or are lost.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use quorate_e2e::regions::Regions;
 use quorate_e2e::{Cluster, Scenario};
 
@@ -9,7 +9,7 @@ use super::Day;
 const SCHEMA: &str = "CREATE TABLE member (id int PRIMARY KEY, who text UNIQUE); \
                       CREATE TABLE note (id int PRIMARY KEY, body text)";
 const RULES: &str = "'public.member' = { writes = 'anywhere', conflict = 'latest' }\n\
-                     'public.note' = { writes = 'anywhere', conflict = 'ask' }";
+                     'public.note' = { writes = 'anywhere', conflict = 'ask', judge = 'us' }";
 
 #[test]
 #[ignore = "long, 3 min"]
@@ -28,17 +28,14 @@ fn regions_conflict_and_then_one_is_lost() -> Result<()> {
     regions.heal();
     regions.wait_streams()?;
     let us = regions.all.remove(0);
-    let (mut session, open) = (us.session()?, us.command(&["conflicts", "--open"])?);
-    let id = open[0]["id"]
-        .as_str()
-        .map(str::to_owned)
-        .or_else(|| Some(open[0]["id"].as_u64()?.to_string()));
-    let id = id.with_context(|| format!("no conflict in {open}"))?;
+    let mut session = us.session()?;
     let mut day = Day::of(scenario, us.cluster)?;
 
     let finding = day.sees(&["open conflicts: 1"])?;
     let runbook = day.runbook_of(&finding, "region-attention")?;
     day.run_all(&runbook, &["quorate region status", "quorate region conflicts --open"])?;
+    let open = day.cluster.command("n1", &["region", "conflicts", "--open"])?;
+    let id = open[0]["id"].to_string();
     day.run(&runbook, "quorate region resolve ID --keep current", &[("ID", &id)])?;
     day.sees(&["parked rows: 1"])?;
     ensure!(day.run(&runbook, "quorate region parked", &[])?.0.contains("member"));

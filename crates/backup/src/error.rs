@@ -125,6 +125,8 @@ pub(crate) enum Cause {
     NoChecksum,
     /// The bucket's retention policy forbids replacing or deleting the object.
     Locked,
+    /// A lifecycle rule has moved the file to a storage class that cannot be read.
+    Offline,
     /// The object or the bucket does not exist.
     Absent,
     /// The object exists already.
@@ -245,7 +247,7 @@ impl Remote {
         match self.cause {
             Cause::Unreachable | Cause::Failing | Cause::Exists => Retry::Backoff,
             Cause::Denied | Cause::Absent | Cause::Rejected | Cause::TooLarge => Retry::Operator,
-            Cause::Expired | Cause::NoChecksum | Cause::Locked => Retry::Operator,
+            Cause::Expired | Cause::NoChecksum | Cause::Locked | Cause::Offline => Retry::Operator,
         }
     }
 
@@ -263,6 +265,10 @@ impl Remote {
                 "Check the host's clock and the credentials in archive.env, which must allow \
                  reading, writing, listing and deleting. Quorate rereads archive.env without a \
                  restart."
+            }
+            Cause::Offline => {
+                "Bring the archive's files back to an online storage class, and remove the \
+                 lifecycle rule that has moved them."
             }
             Cause::Expired => {
                 "Write new credentials into archive.env before the old ones expire, then try \

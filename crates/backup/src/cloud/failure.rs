@@ -19,6 +19,7 @@ const NO_CHECKSUM: [&str; 3] =
     ["with Object Lock parameters", "MissingContentMD5", "Content-MD5 OR x-amz-checksum"];
 const LOCKED: [&str; 4] =
     ["BlobImmutableDueTo", "RetentionPolicyNotMet", "ObjectLocked", "WORM protected"];
+const OFFLINE: [&str; 3] = ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"];
 
 /// Values below this length are no secrets, but switches such as `true`.
 const SECRET_BYTES_MIN: usize = 6;
@@ -38,8 +39,8 @@ pub(super) fn describe(error: &object_store::Error, secrets: &[String]) -> Remot
         None => (Cause::Failing, deepest),
     };
     let cause = match error {
-        // Azure reports a lock with the status of a conflict.
-        _ if cause == Cause::Locked => cause,
+        // Azure reports these with the status of a conflict.
+        _ if matches!(cause, Cause::Locked | Cause::Offline) => cause,
         object_store::Error::AlreadyExists { .. } => Cause::Exists,
         object_store::Error::NotFound { .. } => Cause::Absent,
         _ => cause,
@@ -57,6 +58,7 @@ fn answered(answer: &str) -> (Cause, String) {
         Some(400 | 403) if has(&EXPIRED) => Cause::Expired,
         Some(400) if has(&NO_CHECKSUM) => Cause::NoChecksum,
         Some(400 | 403 | 409) if has(&LOCKED) => Cause::Locked,
+        Some(403 | 409) if has(&OFFLINE) => Cause::Offline,
         Some(401 | 403) => Cause::Denied,
         Some(404) => Cause::Absent,
         Some(408 | 429 | 500..) | None => Cause::Failing,
@@ -93,6 +95,12 @@ mod tests {
         let google = source("403 Forbidden: <Code>RetentionPolicyNotMet</Code>");
         let google = object_store::Error::Generic { store: "GCS", source: google };
         assert_eq!([azure, google].map(|error| describe(&error, &[]).cause), [Cause::Locked; 2]);
+    }
+
+    #[test]
+    fn an_offline_tier_is_no_wrong_password() {
+        let (cause, _) = answered("403 Forbidden: <Code>InvalidObjectState</Code>");
+        assert_eq!(cause, Cause::Offline);
     }
 
     #[test]

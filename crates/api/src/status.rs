@@ -110,8 +110,8 @@ impl ClusterStatus {
         let fitness = |node: NodeId| Some(&self.nodes.get(&node)?.status.as_ref()?.vitals.fitness);
         let defects = |node: NodeId| Some(fitness(node)?.as_baseline());
         let of_writer = self.writer.and_then(defects).unwrap_or_default();
-        let digest = |node: NodeId| fitness(node)?.host_digest.as_ref();
-        let is_equal = digest(node).is_some() && digest(node) == self.writer.and_then(digest);
+        let both = fitness(node).zip(self.writer.and_then(fitness));
+        let is_equal = both.is_some_and(|(own, writers)| own.has_host_of(writers));
         self.sorts_differently(node)
             || fitness(node).is_some_and(|it| !it.is_checking && !it.is_complete() && !is_equal)
             || defects(node).iter().flatten().any(|it| !of_writer.contains(it))

@@ -13,6 +13,9 @@
 //! libraries can show then that the node sorts like the writer.
 //! A host that equals the writer's in all of that is fit without any check.
 
+pub mod platform;
+
+use platform::Platform;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +40,9 @@ pub struct Fitness {
     /// A digest of those versions, and of the names of the host's locales and libraries.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host_digest: Option<String>,
+    /// The processor for which PostgreSQL was built, such as `x86_64`. Older releases report none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub architecture: Option<String>,
     /// The collations in use, with the host's versions. `None`: too many, or an older release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host_collations: Option<Vec<Collation>>,
@@ -74,7 +80,7 @@ pub enum Defect {
     Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
 )]
 pub struct Collation {
-    /// `libc` or `icu`.
+    /// `libc` or `icu`, or `platform` for the architecture and the order of `C.UTF-8`.
     pub provider: String,
     /// Such as `en_US.UTF-8`.
     pub locale: String,
@@ -140,6 +146,24 @@ impl Fitness {
         self.host_collations.as_ref().is_none_or(|all| all.iter().any(differs))
     }
 
+    /// Whether two hosts are equal, as far as both have described themselves.
+    pub fn has_host_of(&self, other: &Self) -> bool {
+        self.host_digest.is_some()
+            && self.host_digest == other.host_digest
+            && self.may_have_architecture_of(other)
+    }
+
+    fn may_have_architecture_of(&self, other: &Self) -> bool {
+        let both = self.architecture.as_ref().zip(other.architecture.as_ref());
+        both.is_none_or(|(own, theirs)| own == theirs)
+    }
+
+    /// The host's architecture, and its order of `C.UTF-8` if a database uses that.
+    pub fn platform(&self) -> Vec<Collation> {
+        let all = self.host_collations.iter().flatten();
+        all.filter(|it| Platform::of(it).is_some()).cloned().collect()
+    }
+
     /// Whether each database has been checked since PostgreSQL started.
     pub fn is_complete(&self) -> bool {
         !self.is_checking && self.unchecked.iter().all(|it| it.has_earlier_result)
@@ -177,6 +201,14 @@ impl Defect {
         matches!(self, Self::Collation { needed, .. } if needed.version.is_some())
     }
 
+    /// The property of the platform that differs, if that is the defect.
+    pub fn platform(&self) -> Option<Platform> {
+        match self {
+            Self::Collation { needed, .. } => Platform::of(needed),
+            Self::Locale { .. } | Self::Library { .. } | Self::Archive { .. } => None,
+        }
+    }
+
     /// Its effect.
     pub fn harm(&self) -> Harm {
         match self {
@@ -189,11 +221,23 @@ impl Defect {
     /// The defect as a sentence about a node.
     pub fn sentence(&self, node: impl std::fmt::Display) -> String {
         match self {
-            Self::Collation { needed: Collation { provider, locale, version }, actual } => format!(
-                "{node} has {} of the {provider} collation {locale}, but the catalog records {}",
-                version_words(actual.as_deref()),
-                version_words(version.as_deref())
-            ),
+            Self::Collation { needed, actual } => {
+                let (recorded, actual) = (needed.version.as_deref(), actual.as_deref());
+                match Platform::of(needed) {
+                    Some(platform) => format!(
+                        "{node} has {}, but the data was written with {}",
+                        platform.describe(actual),
+                        platform.describe(recorded)
+                    ),
+                    None => format!(
+                        "{node} has {} of the {} collation {}, but the catalog records {}",
+                        version_words(actual),
+                        needed.provider,
+                        needed.locale,
+                        version_words(recorded)
+                    ),
+                }
+            }
             Self::Locale { subject, error } => format!("{node} cannot open {subject}: {error}"),
             Self::Library { name } => format!("{node} lacks the library {name}"),
             Self::Archive { error } => format!("{node} cannot use the archive: {error}"),
@@ -203,6 +247,10 @@ impl Defect {
     /// What to do about it on a standby.
     pub fn remedy(&self, node: NodeId) -> String {
         match self {
+            Self::Collation { .. } if self.platform() == Some(Platform::Architecture) => format!(
+                "Replace {node} by a host with the writer's architecture, or follow \"Another \
+                 architecture\" in the guide to hosts"
+            ),
             Self::Collation { .. } => format!(
                 "Give {node} the writer's release of the operating system, or follow \"A new \
                  distribution\" in the guide to hosts"
@@ -249,7 +297,7 @@ fn report<'a>(view: &'a ClusterView<'_>, node: NodeId) -> Option<&'a Fitness> {
 
 /// Whether a host equals that of every data node, or that of one which has proved fit.
 fn has_host_of_writer(view: &ClusterView<'_>, own: &Fitness) -> bool {
-    let equal = |node: NodeId| report(view, node).filter(|it| it.host_digest == own.host_digest);
+    let equal = |node: NodeId| report(view, node).filter(|it| it.has_host_of(own));
     let is_proof = |node: NodeId| {
         equal(node).filter(|it| it.is_complete()).is_some_and(|fitness| {
             known_differences(view, node, fitness).iter().all(|it| it.harm < Harm::Errors)
@@ -265,7 +313,8 @@ fn has_host_of_writer(view: &ClusterView<'_>, own: &Fitness) -> bool {
 /// of one that is known to sort like the writer.
 fn has_libraries_of_writer(view: &ClusterView<'_>, own: &Fitness) -> bool {
     let equal = |node: NodeId| {
-        report(view, node).filter(|it| it.collation_libraries == own.collation_libraries)
+        let same_libraries = |it: &&Fitness| it.collation_libraries == own.collation_libraries;
+        report(view, node).filter(same_libraries).filter(|it| it.may_have_architecture_of(own))
     };
     let is_proof = |node: NodeId| {
         equal(node).filter(|it| it.is_complete()).is_some_and(|fitness| {
@@ -290,11 +339,17 @@ fn known_differences(view: &ClusterView<'_>, node: NodeId, fitness: &Fitness) ->
         if let Defect::Collation { needed: Collation { provider, locale, .. }, actual } = defect
             && fitness.may_differ_in(provider, locale, actual.as_deref())
         {
-            let sentence = format!(
-                "{node} has another version of the {provider} collation {locale} than the writer, \
-                 which has {}",
-                version_words(actual.as_deref())
-            );
+            let sentence = match defect.platform() {
+                Some(platform) => format!(
+                    "{node} differs from the writer, which has {}",
+                    platform.describe(actual.as_deref())
+                ),
+                None => format!(
+                    "{node} has another version of the {provider} collation {locale} than the \
+                     writer, which has {}",
+                    version_words(actual.as_deref())
+                ),
+            };
             all.push(Difference { harm: Harm::WrongAnswers, sentence });
         }
     }

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::process::Command;
 
+use quorate_core::fitness::platform::{self, Platform, SAMPLES};
 use quorate_core::fitness::{Collation, Defect};
 
 use crate::sql::{literal, missing_libraries};
-use crate::{Error, ServerOptions, tool};
+use crate::{Error, ServerOptions, environment, tool};
 
 /// The defects that the programs of `options` would have with these collations and libraries.
 /// `library_path` is the cluster's `dynamic_library_path`.
@@ -37,6 +39,40 @@ pub async fn try_host(
     let failed = |output| Error::Tool { tool: "postgres", status: "an error".to_owned(), output };
     defects.extend(missing.map_err(failed)?.into_iter().map(|name| Defect::Library { name }));
     Ok(defects)
+}
+
+/// The defects that this host would have with data from another [`Platform`]. Every cluster has one,
+/// so this creates no database: it takes Quorate's own architecture, and the order of `sort`.
+///
+/// # Errors
+/// [`Error::Io`], [`Error::Tool`].
+pub async fn try_platform(
+    options: &ServerOptions,
+    source: &[Collation],
+) -> Result<Vec<Defect>, Error> {
+    let mut defects = Vec::new();
+    for needed in source {
+        let actual = match Platform::of(needed) {
+            Some(Platform::Architecture) => std::env::consts::ARCH.to_owned(),
+            Some(Platform::CUtf8Order) => c_utf8_order(options).await?,
+            None => continue,
+        };
+        if needed.version.as_ref().is_some_and(|it| *it != actual) {
+            defects.push(Defect::Collation { needed: needed.clone(), actual: Some(actual) });
+        }
+    }
+    Ok(defects)
+}
+
+async fn c_utf8_order(options: &ServerOptions) -> Result<String, Error> {
+    let mut sort = Command::new("sort");
+    environment::set(&mut sort, "sort", &options.environment);
+    tool::become_user(&mut sort, options.run_as.as_ref());
+    sort.env("LC_ALL", "C.UTF-8").current_dir("/");
+    let lines = SAMPLES.iter().flat_map(|sample| [*sample, '\n']).collect();
+    let mut sorted = String::new();
+    tool::run(sort, Some(lines), |line| sorted.push_str(line)).await?.success("sort")?;
+    Ok(platform::order(&sorted))
 }
 
 async fn try_collation(

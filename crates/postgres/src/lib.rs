@@ -112,7 +112,7 @@ pub use former_files::{
 };
 pub use former_server::{FormerServer, is_mount_point, patroni_runs};
 pub use hand_back::release;
-pub use host_trial::try_host;
+pub use host_trial::{try_host, try_platform};
 pub use install::Install;
 pub use log_rotation::rotate_log;
 pub use options::{ServerOptions, User, group_id};
@@ -132,6 +132,7 @@ pub use segment_beginning::stream_start;
 pub use segment_reader::{open_segment, read_seam};
 pub use settings_trial::Trial;
 pub use skipped_timelines::archive_skipped;
+pub use sql::sorted_samples;
 pub use sql::{
     Admin, Analyzed, Backend, Cancelled, DRILL, Dump, Ended as SlotEnded, ExtensionSearch,
     HostCheck, HostSoftware, KeptLog, Login, Marker, Probe, Promoted, Setting, Slot, Slots,

@@ -25,6 +25,8 @@ pub struct HostNeeds {
     /// PostgreSQL's major version. `None` after a major upgrade: each node then looks for it itself.
     major: Option<u32>,
     collations: BTreeSet<Collation>,
+    /// Apart from the collations, which older releases would try to create.
+    platform: Vec<Collation>,
     libraries: BTreeSet<String>,
     library_path: Option<String>,
     /// `archive.to`, and the cluster's folder there.
@@ -38,9 +40,11 @@ impl HostNeeds {
         let mut document = state.document_copy();
         let archive = document.archive.to.filter(|_| state.lead.leads());
         let database = node.parts.database.as_ref().filter(|_| state.authority.version.is_none());
+        let platform = needs.platform_of_data();
         Self {
             major: database.map(|database| database.options.install.major()),
             collations: needs.collations.into_iter().take(NEEDS_MAX).collect(),
+            platform,
             libraries: needs.libraries.into_iter().take(NEEDS_MAX).collect(),
             library_path: document.postgresql.remove("dynamic_library_path"),
             archive: archive.map(|to| (to, state.archive_folder().to_owned())),
@@ -87,12 +91,18 @@ impl HostNeeds {
     }
 
     async fn try_programs(&self, config: &Config) -> anyhow::Result<Vec<Defect>> {
-        if self.collations.is_empty() && self.libraries.is_empty() {
+        let needs_database = !self.collations.is_empty() || !self.libraries.is_empty();
+        if !needs_database && self.platform.is_empty() {
             return Ok(Vec::new());
         }
         let options = crate::database::server_options(config)?;
-        let libraries = (&self.libraries, self.library_path.as_deref().unwrap_or("$libdir"));
-        Ok(quorate_postgres::try_host(&options, &self.collations, libraries).await?)
+        let mut defects = quorate_postgres::try_platform(&options, &self.platform).await?;
+        if needs_database {
+            let libraries = (&self.libraries, self.library_path.as_deref().unwrap_or("$libdir"));
+            defects
+                .extend(quorate_postgres::try_host(&options, &self.collations, libraries).await?);
+        }
+        Ok(defects)
     }
 }
 

@@ -61,6 +61,7 @@ impl Checks {
             unchecked: known.unchecked.clone(),
             collation_libraries: software.map(|(_, it)| it.collation_libraries.clone()),
             host_digest: software.and_then(|(_, it)| it.digest.clone()),
+            architecture: software.and_then(|(_, it)| it.architecture.clone()),
             host_collations: (collations.len() <= COLLATIONS_MAX)
                 .then(|| collations.iter().cloned().collect()),
             defects: known.all.defects.iter().take(DEFECTS_MAX).cloned().chain(archive).collect(),
@@ -106,7 +107,10 @@ pub(crate) async fn run(checks: Arc<Checks>) {
             has_new_failure = rounds.failures.values().any(|it| !it.is_repeated);
         }
         let own = checks.report(&database);
-        let is_settled = !own.is_checking && record_baseline(node, &own).await && !has_new_failure;
+        let is_settled = !own.is_checking
+            && record_baseline(node, &own).await
+            && record_platform(&checks, &database.admin).await
+            && !has_new_failure;
         let restarted = async {
             while start_of(&database).is_none_or(|now| Some(now) == start) {
                 // `database` holds the sender.
@@ -133,14 +137,34 @@ async fn record_baseline(node: &Node, own: &Fitness) -> bool {
     if state.baseline.defects == defects {
         return true;
     }
-    let Some(term) = node.serves(&state) else {
-        let may_win = state.authority.reign().is_none_or(|reign| reign.node == node.parts.me);
-        return !(may_win && state.lead.leads());
-    };
+    let Some(term) = node.serves(&state) else { return !may_serve_soon(node, &state) };
     if let Err(why) = node.commit(Change::SetBaseline { term, defects }).await {
         tracing::debug!(why, "cannot record the defects of the writer's host");
     }
     true
+}
+
+/// Records a serving writer's platform in data that has no such record. Returns false if this node
+/// may have to do that soon.
+async fn record_platform(checks: &Checks, admin: &Admin) -> bool {
+    let (node, unrecorded) = (&checks.node, checks.lock().all.unrecorded.clone());
+    let state = node.parts.consensus.state();
+    if node.serves(&state).is_none() {
+        return unrecorded.is_empty() || !may_serve_soon(node, &state);
+    }
+    for (platform, value) in unrecorded {
+        // `quorate status` reports statements that keep failing.
+        let recorded =
+            timeout(FITNESS_EVERY, Box::pin(admin.record_platform(platform, &value))).await;
+        if let Ok(Err(error)) = recorded {
+            tracing::debug!(%error, "cannot record the platform of the writer's host");
+        }
+    }
+    true
+}
+
+fn may_serve_soon(node: &Node, state: &State) -> bool {
+    state.lead.leads() && state.authority.reign().is_none_or(|reign| reign.node == node.parts.me)
 }
 
 /// Takes the databases in turn.
@@ -236,6 +260,7 @@ impl Rounds {
         for (_, check) in self.results.values().cloned() {
             known.all.collations.extend(check.collations);
             known.all.host_collations.extend(check.host_collations);
+            known.all.unrecorded.extend(check.unrecorded);
             known.all.libraries.extend(check.libraries);
             known.all.defects.extend(check.defects);
         }

@@ -49,10 +49,16 @@ fn changed(writer: NodeId, defects: &[Defect]) -> Option<Finding> {
         defects.iter().filter(|it| it.is_changed_collation()),
     )?;
     finding.sentence += ". Indexes on text may miss rows and admit duplicates";
-    Some(finding.critical().remedy(
-        "Run REINDEX in the databases that use it, then ALTER DATABASE … REFRESH COLLATION VERSION \
-         or ALTER COLLATION … REFRESH VERSION: see \"A new distribution\" in the guide to hosts",
-    ))
+    let has_version = |it: &Defect| it.is_changed_collation() && it.platform().is_none();
+    let refresh = "ALTER DATABASE … REFRESH COLLATION VERSION or ALTER COLLATION … REFRESH VERSION";
+    let mut steps = Vec::from_iter(defects.iter().any(has_version).then(|| refresh.to_owned()));
+    let platforms = defects.iter().filter_map(Defect::platform);
+    steps.extend(platforms.map(|it| format!("`{}`", it.command_to_accept())));
+    Some(finding.critical().remedy(format!(
+        "Run REINDEX in the databases that use it, then {}: see \"A new distribution\" in the guide \
+         to hosts",
+        steps.join(", and ")
+    )))
 }
 
 fn differs(scene: &Scene<'_>, node: NodeId, defects: &[Defect]) -> Option<Finding> {

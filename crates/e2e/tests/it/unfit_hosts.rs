@@ -1,6 +1,8 @@
 //! Hosts that differ from the writer's. All nodes share this machine, so each gets its locales and
 //! its version of glibc from its `postgresql.env`.
 
+pub(crate) mod platform;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;

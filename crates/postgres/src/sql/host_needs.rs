@@ -1,14 +1,16 @@
 //! What a database needs from its host: locales, collations and shared libraries.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_core::fitness::platform::{self, Platform};
 use quorate_core::fitness::{Collation, Defect};
 use tokio::time::timeout;
 use tokio_postgres::SimpleQueryRow;
 use tokio_postgres::error::SqlState;
 
 use super::connection::Pool;
+use super::platform::{recorded, sorted_samples};
 use super::{Admin, literal};
 use crate::Error;
 
@@ -54,8 +56,10 @@ WHERE trim(name, ' \"') <> ''";
 pub struct HostCheck {
     /// The collations in use that come from the host.
     pub collations: BTreeSet<Collation>,
-    /// The same, with this host's versions.
+    /// The same, with this host's versions, and its platform.
     pub host_collations: BTreeSet<Collation>,
+    /// This host's values for the properties of the platform that have no record yet.
+    pub unrecorded: BTreeMap<Platform, String>,
     /// The libraries, as the catalogs name them.
     pub libraries: BTreeSet<String>,
     /// The defects.
@@ -129,6 +133,11 @@ impl Admin {
         for row in &collations {
             check.add_collation(&pool, row).await?;
         }
+        let sql = format!("SELECT version(), {}", recorded(Platform::Architecture));
+        let row = pool.row("find the architecture", &sql).await?;
+        if let Some(actual) = row.get(0).and_then(platform::architecture) {
+            check.add_platform(Platform::Architecture, actual.to_owned(), row.get(1));
+        }
         let needed = pool.ask("list the libraries in use", LIBRARIES).await?;
         check.libraries = first_column(&needed.rows).chain(preloaded.iter().cloned()).collect();
         for name in &check.libraries {
@@ -147,12 +156,28 @@ impl Admin {
 }
 
 impl HostCheck {
+    /// The platform that the data records, or else this host's.
+    pub fn platform_of_data(&self) -> Vec<Collation> {
+        let recorded = |own: &Collation| {
+            let platform = Platform::of(own)?;
+            let differing = self.defects.iter().find_map(|defect| match defect {
+                Defect::Collation { needed, .. } if Platform::of(needed) == Some(platform) => {
+                    Some(needed)
+                }
+                _ => None,
+            });
+            Some(differing.unwrap_or(own).clone())
+        };
+        self.host_collations.iter().filter_map(recorded).collect()
+    }
+
     async fn add_collation(&mut self, pool: &Pool, row: &SimpleQueryRow) -> Result<(), Error> {
         let [name, actual, provider, locale] = [0, 1, 2, 3].map(|at| row.get(at).unwrap_or(""));
         let provider = match provider {
             "i" => "icu",
-            // These sort by code point on every host.
-            "c" if locale == "C" || locale == "POSIX" || locale.starts_with("C.") => return Ok(()),
+            // PostgreSQL compares these byte by byte.
+            "c" if locale == "C" || locale == "POSIX" => return Ok(()),
+            "c" if locale.starts_with("C.") => return self.add_c_utf8(pool, name).await,
             "c" => "libc",
             _ => return Ok(()),
         };
@@ -170,6 +195,41 @@ impl HostCheck {
             Err(error) => Some(blame_host(format!("the collation {name}"), error)?),
         });
         Ok(())
+    }
+
+    /// PostgreSQL records no version of this locale, so the check sorts some text.
+    async fn add_c_utf8(&mut self, pool: &Pool, name: &str) -> Result<(), Error> {
+        let sql = format!(
+            "SELECT {}, {} WHERE getdatabaseencoding() IN ('UTF8', 'SQL_ASCII')",
+            sorted_samples(name),
+            recorded(Platform::CUtf8Order)
+        );
+        match pool.ask("sort text in C.UTF-8", &sql).await {
+            Ok(answer) => {
+                if let Some(row) = answer.rows.first() {
+                    let actual = platform::order(row.get(0).unwrap_or_default());
+                    self.add_platform(Platform::CUtf8Order, actual, row.get(1));
+                }
+            }
+            Err(error) => {
+                self.defects.insert(blame_host(format!("the collation {name}"), error)?);
+            }
+        }
+        Ok(())
+    }
+
+    fn add_platform(&mut self, platform: Platform, actual: String, recorded: Option<&str>) {
+        self.host_collations.insert(platform.collation(Some(actual.clone())));
+        match recorded {
+            None => {
+                self.unrecorded.insert(platform, actual);
+            }
+            Some(recorded) if recorded == actual => {}
+            Some(recorded) => {
+                let needed = platform.collation(Some(recorded.to_owned()));
+                self.defects.insert(Defect::Collation { needed, actual: Some(actual) });
+            }
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! What a host offers to any database, so that equal hosts need no check of each one.
 
+use quorate_core::fitness::platform;
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -8,10 +9,10 @@ use super::connection::Pool;
 use super::host_needs::{LOCK_WAIT, STEP_WAIT, step};
 use super::{Admin, literal};
 
-/// Empty without ICU.
-const ICU_VERSION: &str = "
+/// The version of ICU, which is empty without it, and that of PostgreSQL.
+const VERSIONS: &str = "
 SELECT concat((SELECT pg_collation_actual_version(min(oid)) FROM pg_collation
-               WHERE collprovider = 'i'))";
+               WHERE collprovider = 'i')), version()";
 
 /// Only a tailored collation's version includes that of ICU's locale data.
 const TAILORED_VERSION: &str = "
@@ -34,6 +35,8 @@ pub struct HostSoftware {
     pub collation_libraries: String,
     /// A digest of those, and of the names of all locales and libraries.
     pub digest: Option<String>,
+    /// The processor for which PostgreSQL was built.
+    pub architecture: Option<String>,
 }
 
 impl Admin {
@@ -42,13 +45,14 @@ impl Admin {
         // PostgreSQL reports glibc's version only for a collation, and a catalog may have none.
         // This prints nothing with another C library, whose collations have no versions.
         let glibc = self.output_of("getconf", "GNU_LIBC_VERSION").await?;
-        let sql = format!("{LOCK_WAIT}{ICU_VERSION}");
+        let sql = format!("{LOCK_WAIT}{VERSIONS}");
         for database in [DATABASE, TEMPLATE] {
             let pool = Pool::of_database(&self.options, &self.superuser, database).unlogged();
             if let Ok(row) = step(pool.row("find the version of ICU", &sql)).await {
                 let collation_libraries = format!("{}, ICU {}", glibc.trim(), row.get(0)?);
                 let digest = self.digest(&pool, &collation_libraries).await;
-                return Some(HostSoftware { collation_libraries, digest });
+                let architecture = row.get(1).and_then(platform::architecture).map(str::to_owned);
+                return Some(HostSoftware { collation_libraries, digest, architecture });
             }
         }
         None

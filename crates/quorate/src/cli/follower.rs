@@ -10,6 +10,7 @@ use anyhow::{Context, Result, anyhow};
 use quorate_agent::features::follow::archive::first_backup;
 use quorate_agent::features::follow::call::{Ask, pair, with_token};
 use quorate_core::document::Document;
+use quorate_core::fitness::{Collation, Defect};
 use quorate_core::state::{Change, Folder, LeadChange, Mirrored, Places, Records, Source};
 use quorate_link::{Authority, Token};
 use quorate_postgres::{Install, ServerOptions, User};
@@ -30,6 +31,8 @@ struct Leader {
     system_id: u64,
     /// The settings that the new cluster begins with.
     document: Document,
+    /// The platform of its writer's host, as far as it is known.
+    platform: Vec<Collation>,
     /// What the operator should know.
     notes: Vec<String>,
 }
@@ -105,6 +108,7 @@ pub(super) async fn plan(
         _ => of_cluster(from, &authority, file, token).await?,
     };
     let leaders = Document { slots: Default::default(), ..leader.document.clone() };
+    leader.notes.extend(compare_platform(global, &leader, file).await?);
     leader.notes.extend(adapt(&mut leader.document, file, args)?);
     probe(global, (&leader.document, authority.cluster_id(), file.name), false).await?;
     Ok(Plan { authority, leader, leaders })
@@ -119,7 +123,7 @@ impl Plan {
         file: &ConfigFile,
     ) -> Result<Paired> {
         let Self { authority, leader, leaders } = self;
-        let Leader { contact, system_id, document, mut notes } = leader;
+        let Leader { contact, system_id, document, mut notes, .. } = leader;
         let (source, number) = match contact {
             Contact::Ready(source) => (source, 0),
             Contact::Unpaired(token) => {
@@ -143,6 +147,26 @@ impl Plan {
         let changes = first_changes(system_id, (source, number), leaders);
         Ok(Paired { authority, document, changes, follows, notes })
     }
+}
+
+/// A note for each way in which this host would read the source's indexes differently.
+async fn compare_platform(
+    global: &Global,
+    leader: &Leader,
+    file: &ConfigFile,
+) -> Result<Vec<String>> {
+    let config = Config { dir: std::path::absolute(global.dir())?, file: file.clone() };
+    let options = quorate_server::database::server_options(&config)?;
+    let defects =
+        quorate_postgres::try_platform(&options, &leader.platform).await.map_err(hinted)?;
+    let note = |defect: &Defect| {
+        format!(
+            "{}. Its indexes may miss rows here: choose hosts like the source's, or run REINDEX as \
+             soon as this cluster leads",
+            defect.sentence("this host")
+        )
+    };
+    Ok(defects.iter().map(note).collect())
 }
 
 /// The mirror begins here, so that a change in the leader before the first start is no override.
@@ -197,6 +221,7 @@ async fn of_cluster(
         contact: Contact::Unpaired(token),
         system_id: offer.system_id,
         document: offer.document,
+        platform: offer.platform,
         notes,
     })
 }
@@ -215,7 +240,8 @@ async fn of_archive(
     let (document, notes) = document::restore(&opened, &options, file.name, args).await?;
     let (to, name) = (opened.to.clone(), opened.folder.clone());
     let contact = Contact::Ready(Source::Archive(Folder { to, name }));
-    Ok(Leader { contact, system_id: listing.record.system_id, document, notes })
+    let system_id = listing.record.system_id;
+    Ok(Leader { contact, system_id, document, platform: Vec::new(), notes })
 }
 
 /// Finds the programs of the source's major version, and names them in the node's file. The result

@@ -112,6 +112,9 @@ pub struct Offer {
     pub version: String,
     /// Its cluster document.
     pub document: Document,
+    /// The platform of its writer's host. Older releases send none.
+    #[serde(default)]
+    pub platform: Vec<quorate_core::fitness::Collation>,
 }
 
 /// A cluster as one of its nodes sees it.

@@ -123,8 +123,9 @@ async fn offer(
     if state.lead.partners().any(|it| it.id != id && is_older(following, it)) {
         return Err("its present follower runs an older Quorate: upgrade that first".to_owned());
     }
-    let server =
-        state.authority.writer.and_then(|w| node.parts.health.peers().remove(&w)?.status?.server);
+    let writer = state.authority.writer.and_then(|w| node.parts.health.peers().remove(&w)?.status);
+    let platform = writer.as_ref().map(|it| it.vitals.fitness.platform()).unwrap_or_default();
+    let server = writer.and_then(|it| it.server);
     let (server, system_id) =
         server.zip(state.system_id).ok_or("it has no writer now: try again")?;
     if let Some(partner) = pair.cloned() {
@@ -144,6 +145,7 @@ async fn offer(
         system_id,
         version: server.version,
         document: state.document().without_name(),
+        platform,
     })))
 }
 

@@ -2,7 +2,8 @@
 
 use quorate_core::admission::{Admission, admit};
 use quorate_core::candidates::{candidates, checking_successor};
-use quorate_core::fitness::{Collation, Defect, Unchecked, answers_alike};
+use quorate_core::fitness::platform::Platform;
+use quorate_core::fitness::{Collation, Defect, Unchecked, answers_alike, why_unfit};
 
 use super::*;
 
@@ -180,4 +181,32 @@ fn a_host_that_equals_the_writers_needs_no_check() {
     assert_eq!(admit(&seen.view_of("b"), Duration::ZERO), Admission::Serve);
     seen.has("a", newer_icu());
     assert_eq!(seen.eligible(), [], "the equal host has changed since it wrote");
+}
+
+#[test]
+fn hosts_with_the_same_software_are_equal_only_on_one_architecture() {
+    let mut seen = Seen::serving();
+    for (name, architecture) in [("a", Some("x86_64")), ("b", Some("aarch64")), ("c", None)] {
+        let fitness = &mut seen.status(name).vitals.fitness;
+        fitness.host_digest = Some("same".to_owned());
+        fitness.architecture = architecture.map(str::to_owned);
+        fitness.is_checking = name != "a";
+    }
+    assert!(!answers_alike(&seen.view_of("a"), node("b")));
+    assert!(answers_alike(&seen.view_of("a"), node("c")), "an older release reports none");
+}
+
+#[test]
+fn a_writer_of_another_architecture_makes_the_former_hosts_unfit() {
+    let of = |name: &str| Platform::Architecture.collation(Some(name.to_owned()));
+    let mut seen = Seen::serving();
+    seen.state.baseline.defects =
+        vec![Defect::Collation { needed: of("x86_64"), actual: Some("aarch64".to_owned()) }];
+    seen.status("b").vitals.fitness.host_collations = Some(vec![of("x86_64")]);
+    seen.status("c").vitals.fitness.host_collations = Some(Vec::new());
+    assert_eq!(
+        why_unfit(&seen.view_of("a"), node("b")).unwrap(),
+        "b differs from the writer, which has the architecture aarch64"
+    );
+    assert_eq!(seen.eligible(), [node("c")], "an older release reports none");
 }

@@ -7,6 +7,7 @@ mod documents;
 mod life;
 mod lost;
 mod planned;
+mod platform;
 mod prepared;
 mod refusals;
 mod released;

@@ -8,9 +8,11 @@ use quorate_agent::features::follow::login::Login;
 use quorate_core::Secret;
 use quorate_core::because::list;
 use quorate_core::document::Document;
+use quorate_core::fitness::Collation;
+use quorate_core::fitness::platform::{self, Platform};
 use quorate_core::gateway::Gateway;
 use quorate_core::state::Source;
-use quorate_postgres::check_setting;
+use quorate_postgres::{check_setting, sorted_samples};
 use quorate_server::config::ConfigFile;
 use quorate_server::take_over::is_of_former_host;
 
@@ -32,6 +34,11 @@ const SIZES: [&str; 4] = [
 const FACTS: &str = "SELECT \
     EXISTS (SELECT FROM pg_roles WHERE rolname = 'postgres' AND rolsuper AND rolcanlogin), \
     pg_has_role('pg_read_all_settings', 'USAGE')";
+
+/// The name of a collation for `C.UTF-8`, if that is the locale of a database.
+const C_UTF8: &str = "SELECT oid::regcollation FROM pg_collation \
+    WHERE collprovider = 'c' AND collcollate LIKE 'C.%' AND getdatabaseencoding() = 'UTF8' \
+    AND EXISTS (SELECT FROM pg_database WHERE datcollate LIKE 'C.%' AND datlocprovider = 'c') LIMIT 1";
 
 const STAYS_BEHIND: &str = "pg_hba.conf stays behind: gateways accept every role's password from any \
     address until you add [[gateway.access]]. Replication slots and the rows of unlogged tables stay \
@@ -99,13 +106,35 @@ pub(super) async fn inspect(text: &str, file: &mut ConfigFile) -> Result<Leader>
         gateway: Gateway::of_new_cluster(),
         ..Document::default()
     };
+    let platform = platform_of(&login, &primary.host).await.unwrap_or_else(|error| {
+        notes.push(format!(
+            "cannot compare the server's architecture and its order of C.UTF-8 with this host's \
+             ({error}). If they differ, indexes may miss rows here"
+        ));
+        Vec::new()
+    });
     notes.push(STAYS_BEHIND.to_owned());
     let source = Source::Server {
         hosts: login.hosts.clone(),
         login: Secret(text.to_owned()),
         password: password.map(Secret),
     };
-    Ok(Leader { contact: Contact::Ready(source), system_id: primary.system_id, document, notes })
+    let (contact, system_id) = (Contact::Ready(source), primary.system_id);
+    Ok(Leader { contact, system_id, document, platform, notes })
+}
+
+/// The server's architecture, and its order of `C.UTF-8` if that is the locale of a database.
+async fn platform_of(login: &Login, host: &str) -> std::io::Result<Vec<Collation>> {
+    let mut session = login.open(host, false).await?;
+    let version = session.rows("SELECT version()").await?.concat().concat();
+    let architecture = platform::architecture(&version).map(str::to_owned);
+    let mut all = vec![Platform::Architecture.collation(architecture)];
+    if let Some(name) = session.rows(C_UTF8).await?.concat().first() {
+        let sorted = session.rows(&format!("SELECT {}", sorted_samples(name))).await?;
+        let order = platform::order(&sorted.concat().concat());
+        all.push(Platform::CUtf8Order.collation(Some(order)));
+    }
+    Ok(all)
 }
 
 async fn show(server: &mut foreign::Found, name: &str) -> Result<String> {

@@ -24,6 +24,7 @@
 //! - A drain, and a stop: `drain.rs` → `gateway/src/worker/drain.rs`, `agent/src/term/drain.rs`
 //! - Drills: `drill/`
 
+mod admin_token;
 mod clock_sync;
 pub mod config;
 mod context;

@@ -292,12 +292,12 @@ async fn listen(
     let state: StateSource = Arc::new(move || node.parts.consensus.state());
     tasks.spawn(links.serve(move |arrival| link_port::serve_arrival(&served, arrival)));
 
-    let token = std::fs::read_to_string(config.admin_token_file())
-        .with_context(|| format!("cannot read {}", config.admin_token_file().display()))?;
+    let token = config.admin_token_file();
+    tasks.spawn(crate::admin_token::keep(token.clone()));
     let web =
         TcpListener::bind(ports.web).await.with_context(|| cannot_listen("HTTP", ports.web))?;
     let web = Web::new(web, ports.web_tls, web_tls)?;
-    let guard = Guard::new(config.file.name, token.trim());
+    let guard = Guard::new(config.file.name, move || crate::admin_token::read(&token));
     let names = ports.web_names.iter().chain([&config.file.advertise]).cloned().collect();
     let guarded =
         page::guarded(redacted(api.clone(), Arc::clone(&state)), guard, ports.web_tls, names);

@@ -6,6 +6,7 @@
 //! request forgery). So a request with only a cookie must come from this node's own pages.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -24,20 +25,27 @@ use crate::random::random_hex;
 use crate::web::problem::Problem;
 use crate::web::{self, Caller};
 
-/// SHA-256 of a secret: the memory of this process holds neither the token nor the cookies' values.
+/// SHA-256 of a secret: this process keeps neither the token nor the cookies' values.
 type Hash = [u8; 32];
 
 /// Controls access to one node's web port.
 pub(crate) struct Guard {
-    /// The admin token.
-    token: Hash,
+    /// Reads the present admin token.
+    token: Box<dyn Fn() -> io::Result<String> + Send + Sync>,
     me: NodeId,
-    /// The end of each login, by the value of its cookie.
-    logins: Mutex<BTreeMap<Hash, Instant>>,
+    /// The logins, by the values of their cookies.
+    logins: Mutex<BTreeMap<Hash, Login>>,
     /// Wrong tokens by the client's address.
     wrong: WrongTokens,
     /// The same in reads. They count apart, so that a proxy's own token in them blocks no action.
     wrong_in_reads: WrongTokens,
+}
+
+/// A login ends with its time, or with the token that it was made with.
+#[derive(Debug, Clone, Copy)]
+struct Login {
+    until: Instant,
+    token: Hash,
 }
 
 type WrongTokens = Mutex<BTreeMap<IpAddr, Wrong>>;
@@ -47,14 +55,15 @@ type WrongTokens = Mutex<BTreeMap<IpAddr, Wrong>>;
 pub(crate) struct LoginCheck {
     guard: Arc<Guard>,
     login: Option<String>,
-    has_token: bool,
+    /// The token that the request was accepted with.
+    token: Option<Hash>,
 }
 
 impl LoginCheck {
     /// The request's permission now.
     pub(crate) fn viewer(&self) -> Viewer {
         match &self.login {
-            _ if self.has_token => Viewer::Operator,
+            _ if self.token.is_some_and(|it| self.guard.is_token(it)) => Viewer::Operator,
             Some(login) if self.guard.is_logged_in(login, Instant::now()) => Viewer::Operator,
             Some(_) | None => Viewer::Reader,
         }
@@ -93,11 +102,13 @@ pub(crate) enum Denied {
 }
 
 impl Guard {
-    /// Controls access to this node's port with this token.
-    pub(crate) fn new(me: NodeId, token: &str) -> Arc<Self> {
-        let token = hash(token);
+    /// Controls access to this node's port with the token that a function reads.
+    pub(crate) fn new(
+        me: NodeId,
+        token: impl Fn() -> io::Result<String> + Send + Sync + 'static,
+    ) -> Arc<Self> {
         Arc::new(Self {
-            token,
+            token: Box::new(token),
             me,
             logins: Mutex::default(),
             wrong: Mutex::default(),
@@ -151,12 +162,12 @@ impl Guard {
         self.check_token(token.trim(), &self.wrong, from, now)?;
         let Ok(login) = random_hex(16) else { return Err(Denied::TooManyWrong) };
         let mut logins = lock(&self.logins);
-        logins.retain(|_, until| *until > now);
+        logins.retain(|_, login| login.until > now);
         if logins.len() >= LOGINS_MAX {
-            let oldest = logins.iter().min_by_key(|(_, until)| **until).map(|(m, _)| *m);
+            let oldest = logins.iter().min_by_key(|(_, login)| login.until).map(|(m, _)| *m);
             oldest.and_then(|oldest| logins.remove(&oldest));
         }
-        logins.insert(hash(&login), now + LOGIN_LASTS);
+        logins.insert(hash(&login), Login { until: now + LOGIN_LASTS, token: hash(token.trim()) });
         Ok(self.cookie(&login, LOGIN_LASTS.as_secs(), encrypted))
     }
 
@@ -186,7 +197,27 @@ impl Guard {
     }
 
     fn is_logged_in(&self, login: &str, now: Instant) -> bool {
-        lock(&self.logins).get(&hash(login)).is_some_and(|until| *until > now)
+        let login = lock(&self.logins).get(&hash(login)).copied();
+        login.is_some_and(|login| login.until > now && self.is_token(login.token))
+    }
+
+    /// The duration of comparing hashes reveals nothing about the token.
+    fn is_token(&self, given: Hash) -> bool {
+        (self.token)().is_ok_and(|token| hash(&token) == given)
+    }
+
+    fn why_wrong(&self) -> String {
+        let me = self.me;
+        match (self.token)() {
+            Ok(_) => format!(
+                "the value is not the admin token of node {me}: each node has its own, in its file \
+                 admin.token"
+            ),
+            Err(error) => format!(
+                "node {me} has no admin token: cannot read its file admin.token: {error}. Delete \
+                 that file, and the node creates a new one"
+            ),
+        }
     }
 
     /// Compares with the admin token, and counts wrong tokens by address.
@@ -202,8 +233,7 @@ impl Guard {
         if from.is_some_and(|from| wrong.get(&from).is_some_and(|w| w.times >= WRONG_MAX)) {
             return Err(Denied::TooManyWrong);
         }
-        // The duration of comparing hashes reveals nothing about the token.
-        if hash(given) == self.token {
+        if self.is_token(hash(given)) {
             return Ok(());
         }
         if let Some(from) = from {
@@ -257,11 +287,11 @@ pub(crate) async fn check(guard: Arc<Guard>, mut request: Request, next: Next) -
     // The routes of consumers check their stream's access token themselves.
     if reads || path.starts_with(CONSUMER_PATH) || (login && is_from_own_page(headers)) {
         let token = bearer(headers).filter(|_| !path.starts_with(CONSUMER_PATH));
-        let has_token =
-            token.is_some_and(|it| guard.check_token(it, &guard.wrong_in_reads, from, now).is_ok());
-        let viewer = if has_token { Viewer::Operator } else { guard.viewer(headers, now) };
+        let is_right = |it: &&str| guard.check_token(it, &guard.wrong_in_reads, from, now).is_ok();
+        let token = token.filter(is_right).map(hash);
+        let viewer = if token.is_some() { Viewer::Operator } else { guard.viewer(headers, now) };
         let login = guard.login_of(headers);
-        request.extensions_mut().insert(LoginCheck { guard, login, has_token });
+        request.extensions_mut().insert(LoginCheck { guard, login, token });
         request.extensions_mut().insert(viewer);
         return next.run(request).await;
     }
@@ -273,12 +303,7 @@ pub(crate) async fn check(guard: Arc<Guard>, mut request: Request, next: Next) -
             next.run(request).await
         }
         Access::Read if by_page => Redirect::to(LOGIN).into_response(),
-        Access::WrongToken => Problem::unauthorized(&format!(
-            "the value is not the admin token of node {}: each node has its own, in its file \
-             admin.token",
-            guard.me()
-        ))
-        .into_response(),
+        Access::WrongToken => Problem::unauthorized(&guard.why_wrong()).into_response(),
         Access::Read => Problem::unauthorized(
             "this action needs the node's admin token: pass the content of the file admin.token \
              with --admin-token or as `Authorization: Bearer TOKEN`",
@@ -322,7 +347,7 @@ mod tests {
 
     #[test]
     fn the_header_with_the_token_permits_actions() {
-        let guard = Guard::new(node("n1"), "secret");
+        let guard = Guard::new(node("n1"), || Ok("secret".to_owned()));
         let access = |value: &str| {
             guard.access(&headers(&[("authorization", value)]), address(), Instant::now())
         };
@@ -334,7 +359,7 @@ mod tests {
 
     #[test]
     fn a_login_counts_only_on_own_pages_and_ends() {
-        let guard = Guard::new(node("n1"), "secret");
+        let guard = Guard::new(node("n1"), || Ok("secret".to_owned()));
         let now = Instant::now();
         assert_eq!(guard.log_in("wrong", address(), false, now), Err(Denied::WrongToken));
         let cookie = guard.log_in(" secret\n", address(), true, now).unwrap();
@@ -360,8 +385,25 @@ mod tests {
     }
 
     #[test]
+    fn a_replaced_token_ends_its_logins_and_live_pages() {
+        let file = Arc::new(Mutex::new("secret"));
+        let read = Arc::clone(&file);
+        let guard = Guard::new(node("n1"), move || Ok(lock(&read).to_string()));
+        let now = Instant::now();
+        let cookie = guard.log_in("secret", address(), false, now).unwrap();
+        let browser = headers(&[("cookie", cookie.split(';').next().unwrap())]);
+        let live =
+            LoginCheck { guard: Arc::clone(&guard), login: None, token: Some(hash("secret")) };
+        assert_eq!([guard.viewer(&browser, now), live.viewer()], [Viewer::Operator; 2]);
+        *lock(&file) = "another";
+        assert_eq!([guard.viewer(&browser, now), live.viewer()], [Viewer::Reader; 2]);
+        assert_eq!(guard.log_in("secret", address(), false, now), Err(Denied::WrongToken));
+        assert!(guard.log_in("another", address(), false, now).is_ok());
+    }
+
+    #[test]
     fn after_too_many_wrong_tokens_an_address_has_to_wait() {
-        let guard = Guard::new(node("n1"), "secret");
+        let guard = Guard::new(node("n1"), || Ok("secret".to_owned()));
         let now = Instant::now();
         for _ in 0..WRONG_MAX {
             assert_eq!(guard.log_in("guess", address(), false, now), Err(Denied::WrongToken));
@@ -374,7 +416,7 @@ mod tests {
 
     #[test]
     fn the_number_of_logins_is_limited() {
-        let guard = Guard::new(node("n1"), "secret");
+        let guard = Guard::new(node("n1"), || Ok("secret".to_owned()));
         let now = Instant::now();
         for second in 0..LOGINS_MAX as u64 + 10 {
             let at = now + Duration::from_secs(second);

@@ -212,7 +212,12 @@ mod tests {
             .route("/api/pause", post(async || "done"))
             .route("/page/act", post(async || "done"));
         let names = ["db.example.org".to_owned()].into();
-        TowerToHyperService::new(guarded(inner, Guard::new(node("n1"), "secret"), tls, names))
+        TowerToHyperService::new(guarded(
+            inner,
+            Guard::new(node("n1"), || Ok("secret".to_owned())),
+            tls,
+            names,
+        ))
     }
 
     struct TestRequest {

@@ -417,7 +417,12 @@ mod browser {
         let tcp = tokio::net::TcpListener::bind(&address).await.unwrap();
         let tls = Arc::new(quorate_gateway::TlsSource::new(None));
         let web = Web::new(tcp, WebTls::Offered, tls).unwrap();
-        let routes = guarded(routes, Guard::new(node("n1"), "secret"), WebTls::Offered, [].into());
+        let routes = guarded(
+            routes,
+            Guard::new(node("n1"), || Ok("secret".to_owned())),
+            WebTls::Offered,
+            [].into(),
+        );
         let routes = routes.into_make_service_with_connect_info::<Caller>();
         // tools/page/browse.mjs kills this process.
         axum::serve(web, routes).await.unwrap();

@@ -335,6 +335,11 @@ impl Config {
         self.dir.join("control.sock")
     }
 
+    /// The gateway's socket for `quorate psql`, which needs no password.
+    pub fn owners_socket(&self) -> PathBuf {
+        self.dir.join(format!(".s.PGSQL.{}", self.file.listen.gateway.port()))
+    }
+
     /// The directory that belongs to PostgreSQL's user.
     pub fn postgres_dir(&self) -> PathBuf {
         self.dir.join("pg")

@@ -39,7 +39,8 @@ pub(crate) fn open(config: &Config) -> Result<(Vec<Port>, Vec<SocketFile>)> {
     let listen = &config.file.listen;
     let (mut ports, mut files, proxies) = (Vec::new(), Vec::new(), listen.proxies()?);
     let mut add = |listener, writes_at: &Option<Arc<str>>| {
-        ports.push(Port { listener, writes_at: writes_at.clone(), proxies: proxies.clone() });
+        let (writes_at, proxies) = (writes_at.clone(), proxies.clone());
+        ports.push(Port { listener, writes_at, proxies, is_owners: false });
     };
     let for_writes = Some(config.node().gateway.into());
     let read_only = listen.read_only.map(|at| (at, "read-only applications", for_writes));
@@ -60,7 +61,35 @@ pub(crate) fn open(config: &Config) -> Result<(Vec<Port>, Vec<SocketFile>)> {
         let listener = bind_one_family(*at).with_context(|| cannot_listen("applications", *at))?;
         add(Listener::Tcp(listener), &None);
     }
+    // Its path may be too long, and applications do not need it.
+    match bind_owners_socket(&config.owners_socket()) {
+        Ok((listener, file)) => {
+            ports.push(Port {
+                listener,
+                writes_at: None,
+                proxies: Default::default(),
+                is_owners: true,
+            });
+            files.push(file);
+        }
+        Err(error) => {
+            tracing::warn!(%error, "cannot create the socket for `quorate psql`, which will ask for a password")
+        }
+    }
     Ok((ports, files))
+}
+
+/// Like the control socket, it admits only this process's user and root. Nobody can connect before it
+/// has its permissions.
+fn bind_owners_socket(path: &Path) -> Result<(Listener, SocketFile)> {
+    remove_stale(path)?;
+    let socket =
+        net::socket_with(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    net::bind(&socket, &SocketAddrUnix::new(path)?)?;
+    fs::set_permissions(path, Permissions::from_mode(0o600))?;
+    net::listen(&socket, BACKLOG)?;
+    let inode = path.symlink_metadata()?.ino();
+    Ok((Listener::Unix(socket.into()), SocketFile { path: path.to_owned(), inode }))
 }
 
 /// The file that libpq uses for a directory and a port.

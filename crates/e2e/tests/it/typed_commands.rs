@@ -33,7 +33,14 @@ fn a_name_settings_a_switchover_and_psql() -> Result<()> {
     ensure!(answer == "f|off\n", "{answer}");
     let answer = psql(&cluster, "n1", None, r"ALTER ROLE postgres PASSWORD 'a:b\c'")?;
     ensure!(answer == "ALTER ROLE\n", "{answer}");
-    ensure!(psql(&cluster, "n2", Some(r"a:b\c"), "SHOW random_page_cost")? == "1.1\n");
+    ensure!(psql(&cluster, "n2", None, "SHOW random_page_cost")? == "1.1\n");
+    // A node of an older release has no socket for its owner.
+    for node in [cluster.node("n1")?, cluster.node("n2")?] {
+        std::fs::remove_file(node.dir().join(format!(".s.PGSQL.{}", node.gateway().port())))?;
+    }
+    cluster.wait_until(limits::RECOVER, "the new password works", || {
+        psql(&cluster, "n2", Some(r"a:b\c"), "SELECT 1").ok().filter(|it| it == "1\n")
+    })?;
     cluster.wait_until(limits::RECOVER, "psql would ask for the new password", || {
         psql(&cluster, "n1", None, "SELECT").ok().filter(|it| it.contains("no password supplied"))
     })?;

@@ -23,7 +23,7 @@ pub(super) async fn run(
     worker: Rc<Worker>,
     shared: Arc<Shared>,
     listener: OpenListener,
-    (writes_at, proxies): (Option<Arc<str>>, Proxies),
+    (entrance, proxies): (startup::Entrance, Proxies),
 ) {
     // Each task that rejects a client holds one reference.
     let (mut warned_at, rejecting) = (None, Rc::new(()));
@@ -58,13 +58,13 @@ pub(super) async fn run(
             });
             continue;
         };
-        let (worker, writes_at) = (Rc::clone(&worker), writes_at.clone());
+        let (worker, entrance) = (Rc::clone(&worker), entrance.clone());
         let serve = move |shared, io, address| {
             tokio::task::spawn_local(client(
                 worker,
                 shared,
                 io,
-                (address, startup::Entrance::Port(writes_at)),
+                (address, entrance),
                 Some(connection),
             ));
         };

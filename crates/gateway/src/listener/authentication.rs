@@ -36,7 +36,7 @@ pub(crate) async fn authenticate(
     user: &str,
     (database, physical): (&str, bool),
 ) -> Result<Found, Refused> {
-    if hello.of_group {
+    if hello.of_group || hello.of_owner {
         let found = within(limits::LOOKUP_WAIT, worker.role(user)).await?.map_err(unknown)?;
         return exists(user, &found).map(|()| found);
     }

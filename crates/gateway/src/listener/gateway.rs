@@ -165,11 +165,12 @@ async fn run(
     if index == 0 {
         tokio::task::spawn_local(console::watch(Arc::clone(&shared)));
     }
-    for Port { listener, writes_at, proxies } in ports {
+    for Port { listener, writes_at, proxies, is_owners } in ports {
+        let entrance = if is_owners { Entrance::Owner } else { Entrance::Port(writes_at) };
         match listener.open() {
             Ok(listener) => {
                 let (worker, shared) = (Rc::clone(&worker), Arc::clone(&shared));
-                let accepting = accept::run(worker, shared, listener, (writes_at, proxies));
+                let accepting = accept::run(worker, shared, listener, (entrance, proxies));
                 tokio::task::spawn_local(accepting);
             }
             Err(error) => tracing::error!(%error, "cannot listen for clients"),

@@ -24,6 +24,9 @@ pub struct Port {
     pub writes_at: Option<Arc<str>>,
     /// The hosts whose connections begin with a PROXY header.
     pub proxies: Proxies,
+    /// Whether only the node's owner can connect. Such a client needs no password, and no access rule
+    /// applies to it.
+    pub is_owners: bool,
 }
 
 /// A listening socket, blocking or not.
@@ -49,7 +52,8 @@ pub(crate) enum Accepted {
 impl Port {
     /// A TCP port for reads and writes.
     pub fn new(listener: std::net::TcpListener) -> Self {
-        Self { listener: Listener::Tcp(listener), writes_at: None, proxies: Proxies::default() }
+        let (listener, proxies) = (Listener::Tcp(listener), Proxies::default());
+        Self { listener, writes_at: None, proxies, is_owners: false }
     }
 
     /// The same port for another thread.
@@ -58,7 +62,8 @@ impl Port {
             Listener::Tcp(listener) => Listener::Tcp(listener.try_clone()?),
             Listener::Unix(listener) => Listener::Unix(listener.try_clone()?),
         };
-        Ok(Self { listener, writes_at: self.writes_at.clone(), proxies: self.proxies.clone() })
+        let (writes_at, proxies) = (self.writes_at.clone(), self.proxies.clone());
+        Ok(Self { listener, writes_at, proxies, is_owners: self.is_owners })
     }
 }
 

@@ -52,6 +52,8 @@ pub(crate) struct Hello {
     of_follower: bool,
     /// See [`Entrance::Group`].
     pub(crate) of_group: bool,
+    /// See [`Entrance::Owner`].
+    pub(crate) of_owner: bool,
     /// Whether its address is appended to its `application_name`.
     adds_host: bool,
     /// The password of its role, once it is authenticated.
@@ -61,11 +63,14 @@ pub(crate) struct Hello {
 }
 
 /// How a connection has reached the gateway.
+#[derive(Clone)]
 pub(crate) enum Entrance {
     /// By a port. A read-only one has the address for writes.
     Port(Option<Arc<str>>),
     /// Over the link from another group of shards, which has authenticated its role.
     Group,
+    /// By the socket that only the node's owner can open, who could change the access rules anyway.
+    Owner,
 }
 
 /// A connection that has logged in, by kind.
@@ -102,6 +107,10 @@ pub(crate) async fn enter(
         Entrance::Port(writes_at) => writes_at,
         Entrance::Group => {
             (hello.of_group, hello.encrypted) = (true, true);
+            None
+        }
+        Entrance::Owner => {
+            hello.of_owner = true;
             None
         }
     };
@@ -251,6 +260,7 @@ async fn read_first_packet(
                     by_port: None,
                     of_follower: false,
                     of_group: false,
+                    of_owner: false,
                     adds_host: false,
                     password: PasswordId::default(),
                     console: None,

@@ -251,8 +251,8 @@ pub enum Command {
     },
     /// Open psql on the cluster, through a node's gateway.
     ///
-    /// The role is `postgres`, unless -U or PGUSER names another. psql asks for the password, unless
-    /// the node's file `superuser.password` has it.
+    /// The role is `postgres`, unless -U or PGUSER names another. On a node it needs no password.
+    /// With --url, it logs in like any client.
     Psql {
         /// Use a plain connection to the writer, as in a pool with `mode = "direct"`. Only
         /// superusers may.

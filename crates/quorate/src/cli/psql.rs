@@ -1,5 +1,5 @@
-//! `quorate psql`. It logs in to a gateway like any client, because PostgreSQL's private socket would
-//! bypass the gate, and may belong to a standby.
+//! `quorate psql`. It logs in to a gateway, because PostgreSQL's private socket would bypass the gate,
+//! and may belong to a standby. On a node, it uses the gateway's socket for the node's owner.
 
 use std::ffi::OsString;
 use std::fs::{File, Permissions};
@@ -7,7 +7,9 @@ use std::io::Write;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result};
@@ -32,6 +34,7 @@ pub(super) async fn psql(global: &Global, direct: bool, arguments: &[OsString]) 
     };
     let (host, port) = gateway.rsplit_once(':').context("the node is still joining: try again")?;
     let host = host.trim_matches(['[', ']']);
+    let socket_dir = config.as_ref().and_then(owners_socket_dir);
     let install = config.as_ref().and_then(|config| {
         let file = &config.file.postgres;
         Install::for_data(file.bin.as_deref(), file.upgrade_bin.as_deref(), &config.data_dir()).ok()
@@ -41,7 +44,7 @@ pub(super) async fn psql(global: &Global, direct: bool, arguments: &[OsString]) 
         let mut command = Command::new(program.as_deref().unwrap_or("psql".as_ref()));
         // The last two would lead to another server.
         command
-            .env("PGHOST", host)
+            .env("PGHOST", socket_dir.as_deref().unwrap_or(host.as_ref()))
             .env("PGPORT", port)
             .env_remove("PGHOSTADDR")
             .env_remove("PGSERVICE");
@@ -51,6 +54,7 @@ pub(super) async fn psql(global: &Global, direct: bool, arguments: &[OsString]) 
         command
     };
     // With an outdated password, psql would fail instead of asking.
+    let config = config.filter(|_| socket_dir.is_none());
     let passwords = config.and_then(|config| password_file(&config, host, port)).filter(|file| {
         let mut trial = command(Some(file));
         trial.args(["-Xw", "-U", SUPERUSER, "-d", "postgres", "-c", r"\q"]);
@@ -63,6 +67,13 @@ pub(super) async fn psql(global: &Global, direct: bool, arguments: &[OsString]) 
         psql.env("PGOPTIONS", options);
     }
     Err(psql.args(arguments).exec()).context("cannot run psql: install PostgreSQL's client")
+}
+
+/// The directory of the socket that needs no password. A running node of an older release has none.
+fn owners_socket_dir(config: &Config) -> Option<PathBuf> {
+    let socket = std::path::absolute(config.owners_socket()).ok()?;
+    UnixStream::connect(&socket).ok()?;
+    socket.parent().map(PathBuf::from)
 }
 
 /// The address at which this host reaches one of its ports.

@@ -74,8 +74,8 @@ enum Command {
     /// Test the web page in a browser, with a simulated cluster or, with --live, a real one.
     /// Installs Chromium and Node.js if they are missing.
     Page(page::Page),
-    /// Check the Prometheus rules and the dashboard's expressions with promtool. Installs
-    /// Prometheus if it is missing.
+    /// Check a node's metrics, the Prometheus rules and the dashboard with promtool and Prometheus.
+    /// Unpacks them if they are missing.
     Metrics,
     /// Test the HTTP API of a demo cluster with requests generated from its OpenAPI description.
     Api(api::Api),

@@ -1,27 +1,21 @@
-//! `cargo xtask metrics`: checks the Prometheus rules and the dashboard's expressions with
-//! promtool.
+//! `cargo xtask metrics`: checks `/metrics`, the rules and the dashboard with promtool and Prometheus.
 
 use anyhow::Result;
 
-use crate::setup::{install, on_path, run};
+use crate::setup::{on_path, promtool, run};
 
-/// Installs promtool if it is missing, and runs the tests that use it.
+/// Unpacks both programs if they are missing, and runs the tests that use them.
 pub fn metrics() -> Result<()> {
-    if !on_path("promtool") {
-        install(&["prometheus"])?;
+    let mut path = std::env::var("PATH")?;
+    if !(on_path("promtool") && on_path("prometheus")) {
+        path = format!("{path}:{}", promtool()?);
     }
-    run(
-        &[
-            "cargo",
-            "test",
-            "-q",
-            "-p",
-            "quorate-server",
-            "--lib",
-            "--",
-            "--include-ignored",
-            "metrics::",
-        ],
-        &[],
-    )
+    for tests in [
+        "-p quorate-server --lib -- --include-ignored metrics::",
+        "-p quorate-e2e --test it -- --include-ignored prometheus::",
+    ] {
+        let words: Vec<_> = ["cargo", "test", "-q"].into_iter().chain(tests.split(' ')).collect();
+        run(&words, &[("PATH", &path)])?;
+    }
+    Ok(())
 }

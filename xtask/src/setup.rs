@@ -336,18 +336,18 @@ pub fn extension(major: u32, name: &str) -> Result<()> {
     bail!(Unavailable(format!("install {package}: apt has none that fits {server}")))
 }
 
-/// Unpacks Debian's promtool below `target/`, and returns its directory.
+/// Unpacks Debian's promtool and Prometheus below `target/`, and returns its directory.
 pub fn promtool() -> Result<String> {
     let dir = std::path::absolute(target()?)?.join("promtool").display().to_string();
-    if !Path::new(&dir).join("promtool").exists() {
+    if !Path::new(&dir).join("prometheus").exists() {
         require(on_path("apt-get"), "install promtool")?;
         as_root(&["apt-get", "update", "-q"])?;
-        // Newer distributions have a package for it alone.
-        let package =
-            if quiet(&["apt-cache", "show", "promtool"]) { "promtool" } else { "prometheus" };
-        let script = r#"rm -rf "$1"; mkdir -p "$1"; cd "$1"; apt-get download -q "$2"
-            dpkg-deb --extract ./*.deb tree; mv tree/usr/bin/promtool .; rm -r tree ./*.deb"#;
-        run(&["sh", "-ec", script, "sh", &dir, package], &[])?;
+        // Newer distributions have a package for promtool alone.
+        let more = if quiet(&["apt-cache", "show", "promtool"]) { "promtool" } else { "" };
+        let script = r#"rm -rf "$1"; mkdir -p "$1"; cd "$1"; apt-get download -q prometheus $2
+            for package in ./*.deb; do dpkg-deb --extract "$package" tree; done
+            mv tree/usr/bin/promtool tree/usr/bin/prometheus .; rm -r tree ./*.deb"#;
+        run(&["sh", "-ec", script, "sh", &dir, more], &[])?;
     }
     Ok(dir)
 }

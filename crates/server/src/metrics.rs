@@ -12,10 +12,6 @@ use std::fmt;
 use std::time::Duration;
 
 pub use dashboard::dashboard;
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::registry::Registry;
 use quorate_api::status::{ClusterStatus, Stage, writes};
 use quorate_core::authority::Phase;
 use quorate_core::finding::Finding;
@@ -24,10 +20,13 @@ use quorate_core::{NodeId, Policy};
 use quorate_gateway::{AccountMetrics, Latency, Metrics};
 pub use rules::rules;
 
-use crate::exposition::{Labels, Metric, Out, counter, flag, gauge, seconds};
+use crate::exposition::{Metric, Out, counter, flag, gauge, histogram, seconds};
 
-/// Content type of the answer: OpenMetrics, which Prometheus reads.
-pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+/// Content type of the answer.
+pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// The gateway's counter that is not in a base unit.
+const QUERY_MICROSECONDS: &str = "query_microseconds";
 
 /// Upper bounds of the latency buckets, as powers of two in microseconds: 128 µs to 17 s. The
 /// gateway's own buckets have the same bounds.
@@ -64,42 +63,42 @@ pub struct Process {
 /// # Errors
 /// None in practice: it is written to memory.
 pub(crate) fn exposition(
-    snapshot: Snapshot,
-    subsystems: impl Fn(&ClusterStatus, &mut Out<'_>) -> fmt::Result + Send + Sync + 'static,
+    snapshot: &Snapshot,
+    subsystems: impl Fn(&ClusterStatus, &mut Out<'_>) -> fmt::Result,
 ) -> Result<String, fmt::Error> {
-    let mut registry = Registry::default();
-    registry.register_collector(Box::new(All(snapshot, subsystems)));
-    let mut out = String::new();
-    text::encode(&mut out, &registry)?;
-    Ok(out)
+    let mut text = String::new();
+    let mut out = Out(&mut text);
+    snapshot.cluster(&mut out)?;
+    snapshot.nodes(&mut out)?;
+    snapshot.copies(&mut out)?;
+    snapshot.replay(&mut out)?;
+    snapshot.slowness(&mut out)?;
+    subsystems(&snapshot.status, &mut out)?;
+    snapshot.findings(&mut out)?;
+    snapshot.alerts(&mut out)?;
+    snapshot.gateway(&mut out)?;
+    snapshot.process(&mut out)?;
+    Ok(text)
 }
 
-/// A snapshot, and the function that writes the subsystems' metrics.
-struct All<F>(Snapshot, F);
-
-impl<F> fmt::Debug for All<F> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
+/// The released name of `quorate_gateway_query_seconds_total`. `promtool` objects to its unit, so
+/// only scrapers that accept OpenMetrics get it, as Prometheus does.
+pub(crate) fn former_names(gateway: &Metrics) -> Result<String, fmt::Error> {
+    let mut text = String::new();
+    gateway_counter(&mut Out(&mut text), &gateway.bounded(), QUERY_MICROSECONDS)?;
+    Ok(text)
 }
 
-impl<F> Collector for All<F>
-where
-    F: Fn(&ClusterStatus, &mut Out<'_>) -> fmt::Result + Send + Sync + 'static,
-{
-    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (Self(snapshot, subsystems), mut out) = (self, Out(encoder));
-        snapshot.cluster(&mut out)?;
-        snapshot.nodes(&mut out)?;
-        snapshot.copies(&mut out)?;
-        snapshot.replay(&mut out)?;
-        snapshot.slowness(&mut out)?;
-        subsystems(&snapshot.status, &mut out)?;
-        snapshot.findings(&mut out)?;
-        snapshot.alerts(&mut out)?;
-        snapshot.gateway(&mut out)?;
-        snapshot.process(&mut out)
+fn gateway_counter(out: &mut Out<'_>, accounts: &[AccountMetrics], name: &str) -> fmt::Result {
+    let whole_name = format!("quorate_gateway_{name}");
+    let help = format!("{name} in SHOW COUNTERS of the gateway's console.");
+    let metric = counter(&whole_name, &help);
+    out.describe(&metric)?;
+    for account in accounts {
+        let value = account.counters.get(name).copied().unwrap_or_default();
+        out.sample(&metric, &account_labels(account), value)?;
     }
+    Ok(())
 }
 
 impl Snapshot {
@@ -171,7 +170,7 @@ impl Snapshot {
     fn per_node(
         &self,
         out: &mut Out<'_>,
-        metric: &Metric,
+        metric: &Metric<'_>,
         value: impl Fn(NodeId, &quorate_api::status::Member) -> Option<f64>,
     ) -> fmt::Result {
         let names = self.names();
@@ -334,16 +333,15 @@ impl Snapshot {
         )?;
         // All accounts have the same counters.
         let names = accounts.first().map(|a| a.counters.keys().copied().collect::<Vec<_>>());
-        for name in names.unwrap_or_default() {
-            let metric = format!("quorate_gateway_{name}");
-            let help = format!("{name} in SHOW COUNTERS of the gateway's console.");
-            let mut all = out.0.encode_descriptor(&metric, &help, None, MetricType::Counter)?;
-            for account in &accounts {
-                let labels: &Labels<'_> = &account_labels(account);
-                let value = account.counters.get(name).copied().unwrap_or_default();
-                all.encode_family(&labels)?.encode_counter::<NoLabelSet, u64, u64>(&value, None)?;
-            }
+        for name in names.into_iter().flatten().filter(|name| *name != QUERY_MICROSECONDS) {
+            gateway_counter(out, &accounts, name)?;
         }
+        let query_time = accounts.iter().map(|account| {
+            let micros = account.counters.get(QUERY_MICROSECONDS).copied().unwrap_or_default();
+            (account_labels(account).to_vec(), micros as f64 / 1e6)
+        });
+        let help = "Total duration of the answered queries.";
+        out.all(&counter("quorate_gateway_query_seconds", help), query_time)?;
         let to_writer = accounts.iter().flat_map(|account| {
             account.to_writer.iter().map(|(because, n)| {
                 let [database, user] = account_labels(account);
@@ -384,21 +382,16 @@ impl Snapshot {
         out.all(&gauge("quorate_gateway_pinned_connections", help), pinned)?;
         let name = "quorate_gateway_transaction_seconds";
         let help = "Duration of transactions, from the first request to the last answer.";
-        let mut all = out.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
+        let metric = histogram(name, help);
+        out.describe(&metric)?;
         for account in &accounts {
             for part in ["writer", "replica"] {
                 let mut sum = Latency::default();
                 let routes = account.routes.iter().filter(|r| r.part == part);
                 routes.for_each(|r| sum.add(&r.transaction));
                 let [database, user] = account_labels(account);
-                let labels: &Labels<'_> = &[database, user, ("part", part)];
-                let mut one = all.encode_family(&labels)?;
-                one.encode_histogram::<NoLabelSet>(
-                    sum.sum_us() as f64 / 1e6,
-                    sum.count(),
-                    &buckets(&sum),
-                    None,
-                )?;
+                let total = (sum.sum_us() as f64 / 1e6, sum.count());
+                out.distribution(&metric, &[database, user, ("part", part)], total, buckets(&sum))?;
             }
         }
         Ok(())
@@ -416,20 +409,13 @@ fn account_labels(account: &AccountMetrics) -> [(&str, &str); 2] {
     [("database", account.database.as_str()), ("user", account.user.as_str())]
 }
 
-/// Number of values in each bucket. The last bucket has no upper bound. The encoder makes the
-/// counts cumulative.
-fn buckets(latency: &Latency) -> Vec<(f64, u64)> {
-    let mut counts = Vec::new();
-    let mut below = 0;
-    for power in LATENCY_POWERS {
+/// The bound of each bucket in seconds, and the number of values below it.
+fn buckets(latency: &Latency) -> impl Iterator<Item = (f64, u64)> + '_ {
+    LATENCY_POWERS.map(|power| {
         let edge = 1_u64 << power;
         let cumulative = latency.cumulative().take_while(|(most, _)| *most < edge).last();
-        let so_far = cumulative.map_or(0, |(_, n)| n);
-        counts.push((edge as f64 / 1e6, so_far - below));
-        below = so_far;
-    }
-    counts.push((f64::MAX, latency.count() - below));
-    counts
+        (edge as f64 / 1e6, cumulative.map_or(0, |(_, n)| n))
+    })
 }
 
 /// Resources that this process uses, from `/proc`.

@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 
 use axum::Router;
 use axum::extract::{Request, State};
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use futures_util::future::BoxFuture;
@@ -47,16 +47,33 @@ pub(crate) struct Routes {
 impl Routes {
     /// Adds an endpoint.
     pub(crate) fn on<E: Endpoint>(self, handler: impl Handler<E>) -> Self {
-        self.with_encoding(JSON, to_json, handler)
+        let serve: Serve = Arc::new(move |api, request| {
+            Box::pin(async move {
+                let reply = match extract::request::<E>(request).await {
+                    Ok(request) => handler.handle(api, request).await,
+                    Err(problem) => Err(problem),
+                };
+                reply.map(|answer| ([(CONTENT_TYPE, JSON)], to_json(answer))).into_response()
+            })
+        });
+        self.described::<E>(JSON, serve)
     }
 
-    /// Adds an endpoint that answers with plain text of this content type.
-    pub(crate) fn text<E: Endpoint<Response = String>>(
+    /// Adds an endpoint that answers with plain text of this content type. Its handler gets the
+    /// header `Accept`.
+    pub(crate) fn text<E: Endpoint<Request = (), Response = String>>(
         self,
         content_type: &'static str,
-        handler: impl Handler<E>,
+        handler: fn(Api, String) -> BoxFuture<'static, Reply<E>>,
     ) -> Self {
-        self.with_encoding(content_type, |text| text, handler)
+        let serve: Serve = Arc::new(move |api, request| {
+            let accept = request.headers().get(ACCEPT).and_then(|value| value.to_str().ok());
+            let reply = handler(api, accept.unwrap_or_default().to_owned());
+            Box::pin(async move {
+                reply.await.map(|text| ([(CONTENT_TYPE, content_type)], text)).into_response()
+            })
+        });
+        self.described::<E>(content_type, serve)
     }
 
     /// Adds routes that are no endpoints, because their answers never end or they have tokens of
@@ -84,23 +101,9 @@ impl Routes {
         router.route(Openapi::PATH, get(describe))
     }
 
-    fn with_encoding<E: Endpoint>(
-        mut self,
-        content_type: &'static str,
-        encode: fn(E::Response) -> String,
-        handler: impl Handler<E>,
-    ) -> Self {
+    fn described<E: Endpoint>(mut self, content_type: &'static str, serve: Serve) -> Self {
         let media_type = content_type.split(';').next().unwrap_or(content_type);
         self.operations.push(Operation::of::<E>(media_type));
-        let serve: Serve = Arc::new(move |api, request| {
-            Box::pin(async move {
-                let reply = match extract::request::<E>(request).await {
-                    Ok(request) => handler.handle(api, request).await,
-                    Err(problem) => Err(problem),
-                };
-                reply.map(|answer| ([(CONTENT_TYPE, content_type)], encode(answer))).into_response()
-            })
-        });
         self.route(E::METHOD, E::PATH, serve)
     }
 

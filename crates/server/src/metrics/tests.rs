@@ -65,7 +65,7 @@ fn text_with(report: quorate_api::slots::SlotsReport) -> String {
         regions::metrics::encode(status, out)?;
         tables::metrics::encode(&quorate_fixture::tables(), out)
     };
-    exposition(snapshot(), subsystems).unwrap()
+    exposition(&snapshot(), subsystems).unwrap()
 }
 
 #[test]
@@ -92,9 +92,10 @@ fn metrics_have_the_expected_lines() {
          \\\"eu\\\"\",user=\"app\",server=\"n1\",state=\"busy\"} 3.0",
         "# TYPE quorate_gateway_transaction_seconds histogram",
         "pg_stat_bgwriter_checkpoints_req_total 1.0",
-        "# TYPE pg_stat_database_deadlocks unknown",
+        "# TYPE pg_stat_database_deadlocks untyped",
+        "# TYPE pg_locks_count untyped",
+        "# TYPE quorate_events_total counter",
         r#"pg_stat_database_deadlocks{datid="a\"\\\n",datname="a\"\\\n"} 1.0"#,
-        "# EOF",
     ] {
         assert!(text.lines().any(|l| l == line), "{line}\n{text}");
     }
@@ -213,8 +214,26 @@ fn every_alert_has_a_runbook_and_a_row_in_the_documentation() {
 }
 
 #[test]
-fn buckets_count_each_value_once() {
-    let latency = Latency::default();
-    assert!(buckets(&latency).iter().all(|(_, n)| *n == 0));
-    assert_eq!(buckets(&latency).len(), LATENCY_POWERS.count() + 1);
+fn a_histogram_ends_with_an_unbounded_bucket() {
+    let text = text_with(quorate_fixture::slots(4));
+    let bounds = text.lines().filter(|line| line.contains("part=\"writer\""));
+    let bounds: Vec<_> =
+        bounds.filter_map(|line| line.split_once("{le=\"")?.1.split('"').next()).collect();
+    assert_eq!(bounds.len(), LATENCY_POWERS.count() + 1);
+    assert_eq!(
+        [bounds[0], bounds[bounds.len() - 2], bounds[bounds.len() - 1]],
+        ["0.000128", "16.777216", "+Inf"]
+    );
+}
+
+/// Unlike a node of a test cluster, this snapshot has regions and quorum tables.
+#[test]
+#[ignore = "promtool"]
+fn promtool_accepts_the_metrics_of_all_subsystems() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text_with(quorate_fixture::slots(4))).unwrap();
+    let mut command = std::process::Command::new("promtool");
+    let output = command.args(["check", "metrics"]).stdin(file.reopen().unwrap()).output();
+    let output = output.expect("this test needs `promtool`: run `cargo xtask metrics`");
+    assert!(output.status.success(), "{output:?}");
 }

@@ -1,7 +1,5 @@
 //! Routes for metrics.
 
-use std::sync::Arc;
-
 use quorate_api::traffic::{Metrics, MetricsJson, Pools};
 
 use crate::context::{Api, Reply, Routes};
@@ -15,15 +13,15 @@ pub(super) fn routes() -> Routes {
     Routes::default()
         .on::<MetricsJson>(metrics_text)
         .on::<Pools>(pools)
-        .text::<Metrics>(metrics::CONTENT_TYPE, metrics)
+        .text::<Metrics>(metrics::CONTENT_TYPE, |api, accept| Box::pin(metrics(api, accept)))
 }
 
 async fn counters(api: &Api) -> Result<quorate_gateway::Metrics, Problem> {
     api.meter.read().await.map_err(|error| unavailable(error.to_string()))
 }
 
-/// All metrics as text.
-async fn exposition(api: &Api) -> Result<String, Problem> {
+/// All metrics as text, for a client that sent this header `Accept`.
+async fn exposition(api: &Api, accept: &str) -> Result<String, Problem> {
     let postgres = Box::pin(database::families(api)).await;
     let snapshot = metrics::Snapshot {
         raft_timeouts: api.node.parts.consensus.timeouts(),
@@ -32,22 +30,26 @@ async fn exposition(api: &Api) -> Result<String, Problem> {
         events: api.node.parts.consensus.state().events.back().map_or(0, |e| e.seq),
         process: metrics::process(),
     };
-    let subsystems = Arc::clone(&api.subsystems);
-    metrics::exposition(snapshot, move |status, out| {
-        subsystems.iter().try_for_each(|s| s.metrics(status, out))?;
+    let failed = |error| unavailable(format!("metrics: {error}"));
+    let text = metrics::exposition(&snapshot, |status, out| {
+        api.subsystems.iter().try_for_each(|s| s.metrics(status, out))?;
         database::encode(&postgres, out)
-    })
-    .map_err(|e| unavailable(format!("metrics: {e}")))
+    });
+    let mut text = text.map_err(failed)?;
+    if accept.contains("application/openmetrics-text") {
+        text += &metrics::former_names(&snapshot.gateway).map_err(failed)?;
+    }
+    Ok(text)
 }
 
-async fn metrics(api: Api, (): ()) -> Reply<Metrics> {
+async fn metrics(api: Api, accept: String) -> Reply<Metrics> {
     api.scraped.now();
-    exposition(&api).await
+    exposition(&api, &accept).await
 }
 
 /// The same text as JSON, for the command line.
 async fn metrics_text(api: Api, (): ()) -> Reply<MetricsJson> {
-    exposition(&api).await
+    exposition(&api, "").await
 }
 
 /// Server connections of this node's gateway.

@@ -155,7 +155,7 @@ fn each_finding_has_one_severity_in_the_api_the_page_metrics_and_alerts() {
 
         let (gateway, process) = Default::default();
         let metrics = exposition(
-            Snapshot { status, gateway, events: 0, raft_timeouts: Vec::new(), process },
+            &Snapshot { status, gateway, events: 0, raft_timeouts: Vec::new(), process },
             |_, _| Ok(()),
         );
         let series = format!("{{id={id:?},subject={subject:?},severity=\"{severity}\"}} 1.0");

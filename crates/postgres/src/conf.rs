@@ -118,6 +118,9 @@ pub(crate) fn is_of(line: &str, kind: &str) -> bool {
     line.split_once("] ").is_some_and(|(_, rest)| rest.starts_with(kind))
 }
 
+/// Arguments for a run of `postgres` whose messages Quorate reads.
+pub(crate) const IN_ENGLISH: [&str; 2] = ["-c", "lc_messages=C"];
+
 /// First words of each file that only Quorate writes.
 const WRITTEN: &str = "# Written by Quorate";
 
@@ -126,13 +129,15 @@ pub(crate) const CITUS_HOST: &str = "citus.local_hostname";
 
 const WAL_SENDERS: &str = "max_wal_senders";
 
+const CRON_WORKERS: &str = "cron.use_background_workers";
+
 /// Keeps the lag of standbys and copies up to date, and ends no connection.
 const STATUS_INTERVAL: (&str, &str) = ("wal_receiver_status_interval", "1s");
 
 /// Ends each line whose value fits this host only.
 const SIZED: &str = " # sized for this host";
 
-const INCLUDE: &str = "include 'quorate.conf'";
+pub(crate) const INCLUDE: &str = "include 'quorate.conf'";
 
 /// Parameters that only the command line may set.
 const COMMAND_LINE_ONLY: [&str; 7] = [
@@ -200,6 +205,25 @@ pub(crate) fn remove_sized(options: &ServerOptions) -> Result<(), Error> {
     let text = String::from_utf8_lossy(&text);
     let kept = text.split_inclusive('\n').filter(|line| !line.trim_end().ends_with(SIZED));
     replace(&path, kept.collect::<String>().as_bytes(), options.run_as.as_ref()).map(drop)
+}
+
+/// The lines with which an ordinary server goes on like this node's: its sizes, what its slots need,
+/// and the users' `parameters`. Those do not come from the file, which has other values on a standby
+/// and on a full disk.
+pub(crate) fn lasting(dir: &Path, parameters: &BTreeMap<String, String>) -> Result<String, Error> {
+    let path = dir.join(FILE);
+    let written = read(&path).map_err(Error::io("read", &path))?;
+    let written = String::from_utf8_lossy(&written);
+    let needed = ["wal_level", "max_replication_slots", WAL_SENDERS, CRON_WORKERS];
+    let lasts = |line: &&str| {
+        line.trim_end().ends_with(SIZED)
+            || line.split_once(" = ").is_some_and(|(name, _)| needed.contains(&name))
+    };
+    let mut text: String = written.split_inclusive('\n').filter(lasts).collect();
+    for (name, value) in parameters {
+        line(&mut text, name, value);
+    }
+    Ok(text)
 }
 
 /// Whether a data directory has a file that [`write`] makes.
@@ -354,7 +378,7 @@ fn render(options: &ServerOptions, settings: &Settings) -> Result<String, Error>
         constant.iter().chain(&chosen).map(|(name, _)| *name).chain(COMMAND_LINE_ONLY).collect();
     let mut text = String::from("# Written by Quorate; Quorate overwrites your changes.\n\n");
     if needs_cron_workers(&settings.parameters) {
-        line(&mut text, "cron.use_background_workers", "on");
+        line(&mut text, CRON_WORKERS, "on");
     }
     if quorate_core::shards::preloads_citus(&settings.parameters) {
         line(&mut text, CITUS_HOST, &options.run_dir.to_string_lossy());
@@ -414,7 +438,7 @@ pub fn kept_log(options: &ServerOptions) -> Option<u32> {
 /// [`Error::Setting`] with PostgreSQL's reason, [`Error::Io`].
 pub async fn judge(options: &ServerOptions, name: &str, value: &str) -> Result<(), Error> {
     let mut command = tool::command(options, "postgres");
-    command.arg("-D").arg(&options.data_dir).args(["-C", name]);
+    command.arg("-D").arg(&options.data_dir).args(["-C", name]).args(IN_ENGLISH);
     command.arg("-c").arg(format!("{name}={value}")).current_dir(&options.data_dir);
     let mut said = Vec::new();
     let outcome = tool::run(command, None, |line| {

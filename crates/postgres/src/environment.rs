@@ -13,8 +13,12 @@ pub type Environment = BTreeMap<String, Secret>;
 /// Overcommit" in PostgreSQL's manual).
 const INHERITED: [&str; 2] = ["PG_OOM_ADJUST_FILE", "PG_OOM_ADJUST_VALUE"];
 
+/// The postmaster and its own processes write translated messages in the character set of their
+/// environment. With `C`, every other letter than ASCII's would become a question mark.
+pub(crate) const LOCALE: &str = "C.UTF-8";
+
 pub(crate) fn set(command: &mut Command, tool: &str, environment: &Environment) {
-    command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin");
+    command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin").env("LANG", LOCALE);
     command.envs(INHERITED.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
     // libpq's variables would redirect the connections that Quorate makes with other programs.
     let is_server = matches!(tool, "postgres" | "pg_ctl");

@@ -413,7 +413,7 @@ impl Supervisor {
         self.log.writer.flush();
         let mut last_exit = how.to_owned();
         let log = |bytes| tail(&self.options.log_file, postmaster.log_from, bytes);
-        if let Some(line) = log(LOG_TAIL_BYTES).lines().rev().find_map(reason) {
+        if let Some(line) = reason(&log(LOG_TAIL_BYTES)) {
             last_exit = format!("{last_exit}: {line}");
         }
         if let Some(place) = tablespace_directory::missing_directory(&log(MISSED_TAIL_BYTES)) {

@@ -392,7 +392,7 @@ pub(crate) async fn control(options: &ServerOptions, what: &str) -> Result<(), E
     let mut command = tool::command(options, "pg_ctl");
     command.arg(what).arg("-D").arg(&options.data_dir).arg("-l").arg(&options.log_file);
     command.args(["-w", "-t", &PAST_START_MAX.as_secs().to_string()]);
-    command.current_dir(&options.data_dir);
+    command.current_dir(&options.data_dir).env("LC_ALL", crate::environment::LOCALE);
     let outcome = tool::run(command, None, |_| {}).await?;
     outcome.success("pg_ctl").map(drop).map_err(|error| why(options, error))
 }
@@ -407,15 +407,15 @@ fn why(options: &ServerOptions, error: Error) -> Error {
     }
 }
 
-/// The last fatal error in the server's log file, other than a rejected login.
+/// The last fatal error in the server's log file, other than a rejected login. The backup of another
+/// server has that server's `log_line_prefix`, which may not name the processes.
 fn fatal(options: &ServerOptions) -> Option<String> {
     let log = read(&options.log_file).unwrap_or_default();
     let log = String::from_utf8_lossy(&log);
     let mut lines = log.lines().rev().filter(|line| !line.contains("the database system is"));
-    lines.find_map(|line| {
-        let at = line.find("FATAL:").or_else(|| line.find("PANIC:"))?;
-        Some(line[at..].to_owned())
-    })
+    let of_any_process =
+        || lines.find_map(|line| line.get(line.find("FATAL:").or_else(|| line.find("PANIC:"))?..));
+    crate::exit_reason::reason(&log).or_else(of_any_process).map(str::to_owned)
 }
 
 /// Starts the server. PostgreSQL accepts connections only when its data is consistent, which may

@@ -88,6 +88,7 @@ impl Trial {
         conf::write(&self.options, settings)?;
         let mut command = tool::command(&self.options, "postgres");
         command.arg("-D").arg(dir).args(["-C", "shared_memory_size"]).current_dir(dir);
+        command.args(conf::IN_ENGLISH);
         let (mut megabytes, mut why) = (None, Vec::new());
         let outcome = tool::run(command, None, |line| {
             megabytes = line.parse::<u64>().ok().or(megabytes);

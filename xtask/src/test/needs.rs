@@ -43,6 +43,7 @@ const WORDS: &[(&str, u32, Supplier)] = &[
     ("seaweedfs", 1, seaweedfs),
     ("slapd", 1, |_| setup::slapd().map(|()| Vec::new())),
     ("stores", 1, |run| run.require_extended().and_then(|()| setup::object_stores())),
+    ("translations", 0, translations),
     ("xfs", 0, |_| privilege("mount XFS on a loop device", XFS_TRIAL)),
 ];
 
@@ -243,11 +244,25 @@ fn extension(run: &Run, name: &str) -> Result<Variables> {
 
 /// Never installs Debian's package, because that also starts a server.
 fn promtool(run: &Run) -> Result<Variables> {
-    if run.installs_all && !on_path("promtool") {
+    let is_installed = on_path("promtool") && on_path("prometheus");
+    if run.installs_all && !is_installed {
         let bin = setup::promtool()?;
         return Ok(vec![("PATH", format!("{}:{bin}", std::env::var("PATH")?))]);
     }
-    require(on_path("promtool"), "`cargo xtask metrics` installs it")?;
+    require(is_installed, "`cargo xtask metrics` runs it")?;
+    Ok(Vec::new())
+}
+
+/// Only Debian's builds of PostgreSQL have them, and slim images leave them out.
+fn translations(run: &Run) -> Result<Variables> {
+    let files =
+        std::fs::read_dir("/usr/share/locale/ru/LC_MESSAGES").into_iter().flatten().flatten();
+    let mut names = files.map(|file| file.file_name().to_string_lossy().into_owned());
+    let has_russian = names.any(|name| name.starts_with("postgres-"));
+    require(
+        has_russian && run.postgres.is_none(),
+        "use Debian's PostgreSQL with its translations",
+    )?;
     Ok(Vec::new())
 }
 

@@ -11,6 +11,7 @@ use quorate_agent::database::stopped;
 use quorate_agent::shared::durable_file;
 use quorate_api::cluster::Released;
 use quorate_core::Lsn;
+use quorate_core::document::Document;
 use quorate_postgres::{Claim, ServerOptions};
 
 use crate::config::Config;
@@ -24,6 +25,10 @@ const STANDBY: &[u8] = b"standby\n";
 /// The mark's content once the directory has all its files. Its server may run by then.
 const DONE: &[u8] = b"";
 const PRIMARY: &[u8] = b"primary\n";
+
+/// A former standby has the cluster's subscriptions and jobs, and its clients' passwords.
+const SECOND_PRIMARY: &str = ", although it was a standby: the cluster gets none of its writes, and \
+    its subscriptions and scheduled jobs run a second time";
 
 /// Begins the end of a node's answer if it could not release the former service.
 pub const SERVICE_LEFT: &str = " If this command ran on another host";
@@ -40,12 +45,13 @@ pub(crate) async fn of_running(node: &Node, dir: &Path, is_last: bool) -> Result
         quorate_postgres::absorb_tail(&database.options).await?;
     }
     mark(&config, if is_last { PRIMARY } else { STANDBY })?;
-    restore_files(&config, &database.options)?;
+    let document = node.parts.consensus.state().document_copy();
+    restore_files(&config, &database.options, Some(document)).await?;
     // The service may not be allowed to write below /etc. The command then does this step.
     let service = restore_service(&config).err().map(|error| {
         format!("{SERVICE_LEFT}, repeat it on that one after Quorate has stopped: {error:#}.")
     });
-    let released = released(&config, &database.options, true)?;
+    let released = released(&config, &database.options, true, !is_last)?;
     Ok(Released { text: released.text + &service.unwrap_or_default(), ..released })
 }
 
@@ -76,16 +82,17 @@ pub async fn of_stopped(config: &Config) -> Result<Released> {
         }
         mark(config, if is_primary { PRIMARY } else { STANDBY })?;
     }
+    let was_standby = std::fs::read(config.released_file())? == STANDBY;
     let is_untouched =
         Record::of_present_data(config)?.is_some_and(|record| record.stage == Stage::Prepared);
     if is_untouched {
         mark(config, DONE)?;
     } else if std::fs::read(config.released_file())? != DONE {
         let _claim = Claim::take(&options)?;
-        restore_files(config, &options)?;
+        restore_files(config, &options, None).await?;
     }
     restore_service(config)?;
-    released(config, &options, false)
+    released(config, &options, false, was_standby)
 }
 
 /// A primary's recovery stays on the timeline of its control file, so it would drop the WAL of a later
@@ -112,25 +119,44 @@ fn mark(config: &Config, content: &[u8]) -> Result<()> {
     Ok(durable_file::replace(&config.released_file(), content)?)
 }
 
-fn restore_files(config: &Config, options: &ServerOptions) -> Result<()> {
+/// Without the running node's `document`, this reads the stopped node's store.
+async fn restore_files(
+    config: &Config,
+    options: &ServerOptions,
+    document: Option<Document>,
+) -> Result<()> {
     let as_standby = std::fs::read(config.released_file())? == STANDBY;
     match Record::of_present_data(config)? {
         Some(_) => {
             quorate_postgres::restore_former_files(options, &Record::files(config), as_standby)?
         }
-        None => quorate_postgres::release(options)?,
+        None => {
+            let document = match document {
+                Some(document) => document,
+                None => offline::read_state(config).await?.document_copy(),
+            };
+            quorate_postgres::release(options, &document.parameters(), as_standby)?;
+        }
     }
     mark(config, DONE)
 }
 
-fn released(config: &Config, options: &ServerOptions, is_running: bool) -> Result<Released> {
+fn released(
+    config: &Config,
+    options: &ServerOptions,
+    is_running: bool,
+    was_standby: bool,
+) -> Result<Released> {
     let dir = options.data_dir.display();
     let stop = if is_running { "stop Quorate here, then " } else { "" };
     let text = match Record::of_present_data(config)? {
         None => format!(
             "this node left the cluster. {dir} holds an ordinary PostgreSQL server now: {stop}start \
-             the server with `pg_ctl -D {dir} start`. The file {dir}/postgresql.conf sets the \
-             listening address."
+             the server with `{}`. It starts as a writable primary{}. The file {dir}/postgresql.conf \
+             has the cluster's PostgreSQL settings, and sets the listening address. Access rules, \
+             TLS, pools, backups and the variables of postgresql.env do not carry over.",
+            start_command(options),
+            if was_standby { SECOND_PRIMARY } else { "" }
         ),
         Some(record) if record.stage == Stage::Prepared => format!(
             "Quorate has not touched {dir}, and its former service may start it again.{}",
@@ -149,7 +175,7 @@ fn released(config: &Config, options: &ServerOptions, is_running: bool) -> Resul
                 }
                 false => "It starts as the primary, with all commits",
             };
-            let start = record.service.start_command(&options.data_dir);
+            let start = record.service.start_command(&start_command(options));
             format!(
                 "{dir} has its former configuration files again: {stop}start the server with \
                  {start}. {part}. Changes of the cluster document do not carry over. A standby \
@@ -159,4 +185,28 @@ fn released(config: &Config, options: &ServerOptions, is_running: bool) -> Resul
         }
     };
     Ok(Released { text, data_dir: options.data_dir.display().to_string() })
+}
+
+/// A command for the user who runs Quorate. `pg_ctl` is not on Debian's `PATH`, refuses root, and
+/// fails in a working directory that PostgreSQL's user cannot enter.
+fn start_command(options: &ServerOptions) -> String {
+    let path = |path: &Path| shell_word(&path.to_string_lossy());
+    let as_user = options
+        .run_as
+        .as_ref()
+        .map(|user| format!("runuser -u {} -- env -C / ", shell_word(&user.name)));
+    format!(
+        "{}{} -D {} -l {} start",
+        as_user.unwrap_or_default(),
+        path(&options.install.tool("pg_ctl")),
+        path(&options.data_dir),
+        path(&options.data_dir.join("server.log"))
+    )
+}
+
+fn shell_word(text: &str) -> String {
+    match text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
+        true => text.to_owned(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
 }

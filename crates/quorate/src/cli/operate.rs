@@ -377,7 +377,9 @@ pub(crate) async fn standalone(global: &Global, yes: bool) -> Result<()> {
     };
     let me = status.me;
     confirm(
-        &format!("{me} will become an ordinary PostgreSQL server with its current data. {rest}."),
+        &format!(
+            "{me} will become an ordinary, writable PostgreSQL server with its current data. {rest}."
+        ),
         yes,
     )?;
     let mut answer = api_client::call::<Standalone>(global, ()).await?;

@@ -102,14 +102,14 @@ impl Service {
         Debian::find(data_dir, self.start_file.as_ref().and_then(|(file, _)| file.parent()))
     }
 
-    /// How a person starts the server, for the end of a sentence.
-    pub(crate) fn start_command(&self, data_dir: &Path) -> String {
+    /// How a person starts the server, for the end of a sentence. `pg_ctl` does it without a service.
+    pub(crate) fn start_command(&self, pg_ctl: &str) -> String {
         let names = |(file, _): &(PathBuf, String)| {
             let mut names = file.ancestors().skip(1).filter_map(|dir| dir.file_name()?.to_str());
             let (cluster, version) = (names.next()?, names.next()?);
             Some(format!("`pg_ctlcluster {version} {cluster} start`"))
         };
-        let other = || format!("its former service, or `pg_ctl -D {} start`", data_dir.display());
+        let other = || format!("its former service, or `{pg_ctl}`");
         self.start_file.as_ref().and_then(names).unwrap_or_else(other)
     }
 }

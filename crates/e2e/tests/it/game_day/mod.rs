@@ -4,6 +4,7 @@
 //! runs the commands of the finding or of its runbook as they are printed ([`Day::follow`],
 //! [`Day::run`]), and checks that the cluster is well and has its rows ([`Day::ends_well`]).
 
+mod access;
 mod archive;
 mod clients;
 mod hosts;

@@ -8,8 +8,11 @@
 //! A server writes some WAL even while clients cannot write: for checkpoints, hint bits and vacuum.
 //! So with little free space, it keeps only the WAL that standbys lack, and checkpoints early.
 //! PostgreSQL then reuses old WAL files instead of creating new ones.
+//!
+//! A standby that streams is given up for a lack of space only as the last resort: it will soon need
+//! no old WAL, and commits may need the standby.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{DiskSpec, DiskStanding};
 use crate::because::Because;
@@ -38,6 +41,8 @@ pub struct KeepView<'a> {
     pub end: Lsn,
     /// All other data nodes.
     pub copies: &'a BTreeMap<NodeId, CopyEnd>,
+    /// Those of them that receive WAL now.
+    pub streaming: &'a BTreeSet<NodeId>,
     /// The archive's position: it needs all WAL, too. `None`: the cluster has no archive.
     pub archive: Option<CopyEnd>,
     /// The disk that holds this node's WAL.
@@ -92,13 +97,21 @@ impl Keeper {
         self.follow(view);
         self.room = self.room.now(view.spec, view.disk);
         let budget = Budget::of(view.spec, view.disk, self.room);
+        let for_streams = match is_last_resort(view.spec, view.disk) {
+            true => budget,
+            false => Budget::of(view.spec, view.disk, Room::Plenty),
+        };
         let mut given_up = Vec::new();
         let mut furthest = 0;
+        let mut most = budget.bytes;
         for (node, at) in &self.ends {
             let behind = view.end.bytes_since(*at);
+            let streams = node.is_some_and(|node| view.streaming.contains(&node));
+            let budget = if streams { for_streams } else { budget };
             if behind <= budget.bytes && self.lost.get(node) != Some(at) {
                 self.lost.remove(node);
                 furthest = furthest.max(behind);
+                most = most.max(with_margin(behind).min(budget.bytes));
             } else if self.lost.insert(*node, *at).is_none() {
                 given_up.push((*node, Because::new("disk-05", budget.refuses(*node, behind))));
             }
@@ -107,7 +120,7 @@ impl Keeper {
             Room::Plenty => self.plenty(furthest),
             Room::Short | Room::None => self.scarce(furthest),
         };
-        self.keep = self.keep.min(budget.bytes);
+        self.keep = self.keep.min(most);
         (LogBounds { keep: self.keep, checkpoint: budget.checkpoint }, given_up)
     }
 
@@ -120,7 +133,7 @@ impl Keeper {
     }
 
     fn scarce(&self, furthest: u64) -> u64 {
-        let wanted = step(furthest.saturating_add(LOG_KEPT_SHORT), LOG_KEPT_SHORT);
+        let wanted = with_margin(furthest);
         // The amount shrinks only by two steps or more, for the same reason.
         if wanted > self.keep || wanted <= self.keep / 4 { wanted } else { self.keep }
     }
@@ -163,7 +176,19 @@ impl Room {
     }
 }
 
+/// Whether PostgreSQL is about to end for a lack of space, although the reserve is spent.
+fn is_last_resort(spec: &DiskSpec, standing: &DiskStanding) -> bool {
+    let stop = spec.limits(standing.disk.total).stop.max(DISK_STOP_BYTES_MIN);
+    standing.disk.free.saturating_add(standing.reserve) < stop / 4
+}
+
+/// The WAL to keep on a short disk for a standby that lacks so many bytes.
+fn with_margin(behind: u64) -> u64 {
+    step(behind.saturating_add(LOG_KEPT_SHORT), LOG_KEPT_SHORT)
+}
+
 /// Greatest amount of WAL that is kept for absent standbys.
+#[derive(Clone, Copy)]
 struct Budget {
     bytes: u64,
     checkpoint: Option<u64>,
@@ -224,6 +249,7 @@ mod tests {
         spec: DiskSpec,
         free: u64,
         copies: BTreeMap<NodeId, CopyEnd>,
+        streaming: BTreeSet<NodeId>,
         archive: Option<CopyEnd>,
         /// Megabytes after which the server makes a checkpoint.
         checkpoint: Option<u64>,
@@ -241,6 +267,7 @@ mod tests {
                 spec: DiskSpec::default(),
                 free: 50 * GB,
                 copies: copies.into(),
+                streaming: BTreeSet::new(),
                 archive: None,
                 checkpoint: None,
             }
@@ -253,6 +280,7 @@ mod tests {
             let (bounds, given_up) = self.keeper.see(&KeepView {
                 end: Lsn(end * MB),
                 copies: &self.copies,
+                streaming: &self.streaming,
                 archive: self.archive,
                 disk: &DiskStanding { disk, ..DiskStanding::default() },
                 spec: &self.spec,
@@ -384,6 +412,26 @@ mod tests {
         world.free = 50 * GB;
         assert_eq!(world.at(2250), (512, vec![]), "the missing WAL is gone already");
         assert_eq!(world.checkpoint, None);
+    }
+
+    #[test]
+    fn a_streaming_standby_is_given_up_only_as_the_last_resort() {
+        let mut world = World::new(0);
+        world.both(1000);
+        world.streaming.insert(node("n2"));
+        assert_eq!(world.at(2000), (2048, vec![]));
+        world.free = GB;
+        let (keep, texts) = world.at(2000);
+        assert_eq!((keep, texts.len()), (1024, 1));
+        assert!(texts[0].starts_with("n3 lacks"), "{texts:?}");
+        world.free = GB / 3;
+        assert_eq!(world.at(2000), (1024, vec![]));
+        world.put("n2", CopyEnd::At(Lsn(1900 * MB)));
+        assert_eq!(world.at(2000), (128, vec![]), "what it has received is not kept");
+        world.free = GB / 5;
+        let (keep, texts) = world.at(2000);
+        assert_eq!(keep, 16);
+        assert!(texts[0].starts_with("n2 lacks 100.0 MB of WAL, and the disk has no space"));
     }
 
     #[test]

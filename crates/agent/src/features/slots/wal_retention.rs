@@ -3,7 +3,7 @@
 //!
 //! The loop also connects a delayed copy to the writer, for WAL that the copy lacks ([`Way`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_core::authority::Phase;
@@ -12,7 +12,7 @@ use quorate_core::node::Server as ServerFact;
 use quorate_core::slots::{CopyEnd, DiskLevel, KeepView, Keeper, LogBounds};
 use quorate_core::state::{Change, State};
 use quorate_core::status::Doing;
-use quorate_core::{NodeId, TimelineId};
+use quorate_core::{NodeId, TimelineId, observed};
 use quorate_link::clock;
 
 use super::Slots;
@@ -96,6 +96,7 @@ async fn keep(slots: &Slots, database: &Arc<Database>, keeper: &mut Keeper) -> b
     let (bounds, given_up) = keeper.see(&KeepView {
         end: server.flushed,
         copies: &copies(slots, &state),
+        streaming: &streaming(node),
         archive: archived(node, &state),
         disk: &disk,
         spec: &state.document().disk,
@@ -179,6 +180,17 @@ fn copies(slots: &Slots, state: &State) -> BTreeMap<NodeId, CopyEnd> {
         (follower.standby_name(), needs.map_or(CopyEnd::Unheard, CopyEnd::At))
     });
     others.map(|of| (of, end(of).unwrap_or(CopyEnd::Unheard))).chain(followers).collect()
+}
+
+/// The other nodes that receive WAL now.
+fn streaming(node: &Node) -> BTreeSet<NodeId> {
+    node.with_view(|view| {
+        let streams = |of: &NodeId| {
+            let status = observed::word(view, *of).filter(|_| observed::is_heard(view, *of));
+            status.is_some_and(|status| status.doing == Doing::Following)
+        };
+        view.state.data_nodes().filter(streams).collect()
+    })
 }
 
 /// How far the archive is, as the writer reports; `None` while the cluster has none.

@@ -29,6 +29,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use awaited_copy::steps_to_write;
 pub use claims::claims;
 pub use cluster::{coordinated_peer, no_majority};
 pub use regions::of_region;

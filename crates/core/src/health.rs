@@ -446,11 +446,14 @@ fn differ(old: &NodeStatus, new: &NodeStatus) -> bool {
             let standbys: Vec<NodeId> = w.standbys.keys().copied().collect();
             let broken = w.lags.iter().filter(|(_, lag)| lag.broken_ms.is_some());
             let broken: Vec<NodeId> = broken.map(|(n, _)| *n).collect();
-            let full = s.disk.as_ref().map(|d| d.level);
-            (w.term, w.serving, w.rule, w.drained, standbys, broken, full)
+            (w.term, w.serving, w.rule, w.drained, standbys, broken, w.writes_stopped.is_some())
         })
     };
-    gone(old) != gone(new) || writer(old) != writer(new) || old.drain != new.drain
+    let disk = |s: &NodeStatus| s.disk.as_ref().map(|d| (d.level, d.is_nearly_gone()));
+    gone(old) != gone(new)
+        || writer(old) != writer(new)
+        || disk(old) != disk(new)
+        || old.drain != new.drain
 }
 
 #[cfg(test)]

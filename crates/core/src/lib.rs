@@ -60,6 +60,7 @@ pub mod fresh;
 pub mod gateway;
 pub mod log_level;
 pub mod overlap;
+pub mod write_stop;
 
 // Replication lag and replay.
 pub mod backfill;

@@ -256,6 +256,11 @@ pub const DISK_STOP_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 pub const DISK_WARN_FACTOR: u64 = 4;
 /// How long there must be enough space again before writes continue.
 pub const DISK_CALM: Duration = Duration::from_secs(3);
+/// Space that must have vanished before writing statements are cancelled, or cancelled again. Log
+/// files and a `TRUNCATE` take much less.
+pub const DISK_CANCEL_STEP: u64 = 1024 * 1024;
+/// Least space that a copy of the database leaves free, for the server's start.
+pub const COPY_SPARE_BYTES_MIN: u64 = 16 * 1024 * 1024;
 /// Default for the reserve: one part in this many of the disk.
 pub const DISK_RESERVE_SHARE: u64 = 50;
 /// Greatest reserve. A start after a crash needs only some WAL segments.

@@ -270,6 +270,9 @@ pub struct WriterStatus {
     /// Summary of its replication slots.
     #[serde(default)]
     pub slots: SlotsSummary,
+    /// Why it rejects writes: its own disk is full, or one that commits need.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub writes_stopped: Option<Because>,
     /// The oldest open transaction that has written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub writing: Option<OpenTransaction>,

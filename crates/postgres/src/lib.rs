@@ -136,7 +136,8 @@ pub use sql::sorted_samples;
 pub use sql::{
     Admin, Analyzed, Backend, Cancelled, DRILL, Dump, Ended as SlotEnded, ExtensionSearch,
     HostCheck, HostSoftware, KeptLog, Login, Marker, Probe, Promoted, Setting, Slot, Slots,
-    StandbyPosition, Subscription, UnloggedSearch, WalReceiver, from_hex, statement_as_hex,
+    StandbyPosition, Subscription, UnloggedSearch, WalReceiver, WritingStatement, from_hex,
+    statement_as_hex,
 };
 pub use staged_wal::StagedWal;
 pub use tablespaces::{base as tablespace_location, has_tablespaces};

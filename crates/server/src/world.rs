@@ -23,8 +23,8 @@ use quorate_core::contract::Action;
 use quorate_core::coordinator::Peer;
 use quorate_core::document::Document;
 use quorate_core::lag::Ends;
-use quorate_core::slots::DiskLevel;
 use quorate_core::status::Lag;
+use quorate_core::write_stop::WriteStop;
 use quorate_core::{Lsn, Moment, NodeId, State, Term};
 use quorate_gateway::nodes::lookups::Lookups;
 use quorate_gateway::nodes::outcome;
@@ -267,16 +267,13 @@ impl Cluster {
         self.reach.holds_in_vain(&self.view())
     }
 
-    /// The reason if the writer accepts no writes because the disk that holds its WAL is almost
-    /// full.
+    /// The reason if the writer accepts no writes, because a disk that commits need is almost full.
     fn full(&self, writer: Writer) -> Option<Arc<str>> {
-        let parts = &self.node.parts;
-        let disk = match writer.here {
-            true => self.slots.disk()?,
-            false => parts.health.status_of(writer.node)?.disk?,
+        let because = match writer.here {
+            true => self.slots.writes_stopped()?,
+            false => WriteStop::reported(&self.node.parts.health.status_of(writer.node)?)?,
         };
-        (disk.level == DiskLevel::Full)
-            .then(|| format!("On {}: {}.", writer.node, disk.because.sentence).into())
+        Some(format!("{}.", because.sentence).into())
     }
 
     /// The WAL position up to which enough copies hold the writer's commits.

@@ -48,6 +48,7 @@ impl LoopHooks for Agent {
     fn complete_writer_status(&self, status: &mut WriterStatus, released: Quorum) {
         status.lags = self.lags.judged(status.term);
         status.slots = self.slots.summary(status.term);
+        status.writes_stopped = self.slots.writes_stopped();
         status.archived = self.backups.archived(status.term, released);
         status.coverage = self.backups.coverage();
         status.folder = backup::folder_status(&self.backups, status.term);

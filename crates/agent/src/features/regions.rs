@@ -8,7 +8,7 @@ use quorate_core::compatibility::WHOLE_SCHEMAS_FORMAT;
 use quorate_core::document::Document;
 use quorate_core::limits::REGION_SLOT_BYTES;
 use quorate_core::region::{RegionReport, RegionSummary, RegionsSpec, slot_of};
-use quorate_core::slots::{DiskLevel, DropPolicy, SlotChange, SlotSpec};
+use quorate_core::slots::{DropPolicy, SlotChange, SlotSpec};
 use quorate_core::state::Change;
 use quorate_core::status::WriterStatus;
 use quorate_core::{Lsn, Term};
@@ -87,7 +87,7 @@ impl Cluster for Writer {
     }
 
     fn is_disk_full(&self) -> bool {
-        self.slots.disk().is_some_and(|disk| disk.level == DiskLevel::Full)
+        self.slots.writes_stopped().is_some()
     }
 
     fn secrets(&self) -> Vec<String> {

@@ -1,5 +1,5 @@
-//! The loop that checks this node's replication slots, and the disk that holds its WAL. The rules
-//! are in [`quorate_core::slots`].
+//! The loop that checks this node's replication slots. `disk_watch` checks the disk that holds its
+//! WAL. The rules are in [`quorate_core::slots`].
 //!
 //! Invariant: this node drops a slot of policy `auto` only after the replicated state records that
 //! this node is the writer, and that the slot's stream ends. From then on, gateways reject the
@@ -16,9 +16,8 @@ use quorate_core::lag::{History, Point};
 use quorate_core::limits::{DISK_HAND_OVER_RETRY, LAG_LEVELS, SLOTS_ADOPTED_MAX, SLOTS_EVERY};
 use quorate_core::node::Server as ServerFact;
 use quorate_core::slots::{
-    DiskGuard, DiskLevel, DiskStanding, Gap, GapCause, GapView, HandOver, Judge,
-    Level as SlotLevel, Reserve, Slot, SlotChange, SlotRecord, SlotSpec, SlotStanding, SlotView,
-    SlotsSummary, ending, hand_over, look,
+    DiskStanding, Gap, GapCause, GapView, HandOver, Judge, Level as SlotLevel, Slot, SlotChange,
+    SlotRecord, SlotSpec, SlotStanding, SlotView, SlotsSummary, ending, hand_over, look,
 };
 use quorate_core::state::{Change, State, WallMillis};
 use quorate_core::{Answer, Lsn, Moment, Term, observed};
@@ -35,6 +34,7 @@ use crate::shared::limits::SLOT_END_WAIT;
 pub mod anchor;
 mod carriers;
 mod delayed_copy;
+mod disk_watch;
 mod of_upgrade;
 pub(crate) mod wal_retention;
 
@@ -61,6 +61,10 @@ struct Found {
     end: Lsn,
     standings: Vec<SlotStanding>,
     disk: Option<DiskStanding>,
+    /// Since when that disk has been full.
+    full_since: Option<Moment>,
+    /// On the writer: why it rejects writes.
+    writes_stopped: Option<Because>,
     unprotected: Vec<Finding>,
 }
 
@@ -93,6 +97,11 @@ impl Slots {
     /// The disk that holds this node's WAL.
     pub fn disk(&self) -> Option<DiskStanding> {
         lock(&self.found).disk.clone()
+    }
+
+    /// Why this node, as the writer, rejects writes.
+    pub fn writes_stopped(&self) -> Option<Because> {
+        lock(&self.found).writes_stopped.clone()
     }
 
     /// The writer's slots that no standby could continue.
@@ -207,18 +216,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub async fn run(slots: Arc<Slots>) {
     let Some(database) = slots.node.parts.database.clone() else { return };
     quorate_tasks::spawn("anchor", anchor::run(Arc::clone(&slots), Arc::clone(&database)));
+    quorate_tasks::spawn("disk-watch", disk_watch::run(Arc::clone(&slots), Arc::clone(&database)));
     let mut unprotected = carriers::Unprotected::default();
-    let mut looker = Looker {
-        slots: Arc::clone(&slots),
-        database,
-        guard: DiskGuard::default(),
-        judge: None,
-        full: None,
-        handed: None,
-    };
+    let mut looker = Looker { slots: Arc::clone(&slots), database, judge: None, handed: None };
     loop {
         slots.remember();
-        looker.look_at_disk().await;
         looker.look_at_slots().await;
         let findings = unprotected.look(&slots, &slots.node.parts.consensus.state());
         lock(&slots.found).unprotected = findings;
@@ -230,74 +232,14 @@ pub async fn run(slots: Arc<Slots>) {
 struct Looker {
     slots: Arc<Slots>,
     database: Arc<Database>,
-    guard: DiskGuard,
     /// Begins anew whenever this node becomes or stops being the writer: positions in another
     /// writer's WAL cannot be compared.
     judge: Option<(Option<Term>, Judge)>,
-    /// Since when the disk has been too full for writes.
-    full: Option<Moment>,
     /// When this node last planned a switchover because of its disk.
     handed: Option<Moment>,
 }
 
 impl Looker {
-    async fn look_at_disk(&mut self) {
-        let (symptoms, options) =
-            (Arc::clone(&self.slots.symptoms), Arc::clone(&self.database.options));
-        // In a thread of its own: a stuck disk blocks this loop only.
-        let asked = tokio::task::spawn_blocking(move || {
-            symptoms.set_inodes(quorate_postgres::inodes(&options));
-            (quorate_postgres::room(&options), quorate_postgres::reserved(&options))
-        });
-        let Ok((Ok(disk), reserve)) = asked.await else {
-            // There is no data directory, or it is being replaced.
-            lock(&self.slots.found).disk = None;
-            self.full = None;
-            return;
-        };
-        let spec = self.slots.node.parts.consensus.state().document().disk.clone();
-        let (standing, becomes) = self.guard.see(disk, reserve, &spec, clock::now());
-        let level = standing.level;
-        let because = standing.because.clone();
-        let before = lock(&self.slots.found).disk.replace(standing).map(|d| d.level);
-        if before.is_some_and(|before| before != level)
-            || before.is_none() && level > DiskLevel::Fine
-        {
-            log_disk(level, &because);
-            // Gateways act on it.
-            self.slots.node.wake.notify_one();
-        }
-        self.full = (level == DiskLevel::Full).then(|| self.full.unwrap_or_else(clock::now));
-        if !matches!(becomes, Reserve::Keep) {
-            self.keep_reserve(becomes).await;
-        }
-    }
-
-    async fn keep_reserve(&self, becomes: Reserve) {
-        let options = Arc::clone(&self.database.options);
-        let done = tokio::task::spawn_blocking(move || match becomes {
-            Reserve::Keep => Ok(()),
-            Reserve::Make(bytes) => quorate_postgres::reserve(&options, bytes),
-            Reserve::Release => quorate_postgres::release_reserve(&options).map(drop),
-        });
-        match (done.await, becomes) {
-            (_, Reserve::Keep) | (Err(_), _) => {}
-            (Ok(Ok(())), Reserve::Make(bytes)) => {
-                tracing::info!(bytes, "created the reserve file on the WAL disk");
-            }
-            (Ok(Ok(())), Reserve::Release) => {
-                tracing::warn!("the WAL disk is full: Quorate deleted the reserve file");
-            }
-            (Ok(Err(e)), _) => {
-                tracing::warn!(
-                    error = %e,
-                    "cannot change the reserve file on the WAL disk. {}",
-                    e.hint()
-                );
-            }
-        }
-    }
-
     async fn look_at_slots(&mut self) {
         if !matches!(self.database.probes.fact(), ServerFact::Standby | ServerFact::Writer(_)) {
             return;
@@ -349,7 +291,8 @@ impl Looker {
 
     /// If this writer's disk is full, plans a switchover to a node with more space.
     async fn hand_over(&mut self, term: Term, state: &State, slots: &[Slot]) {
-        let (Some(since), Some(disk)) = (self.full, self.slots.disk()) else { return };
+        let full_since = lock(&self.slots.found).full_since;
+        let (Some(since), Some(disk)) = (full_since, self.slots.disk()) else { return };
         let now = clock::now();
         let lately = self.handed.is_some_and(|at| now.since(at) < DISK_HAND_OVER_RETRY);
         let others: Vec<_> = self.slots.node.with_view(|view| {
@@ -468,15 +411,6 @@ impl Looker {
             let change = SlotChange::Lost { name, term, node, gap };
             self.slots.node.record(Change::Slot { change }).await;
         }
-    }
-}
-
-fn log_disk(level: DiskLevel, because: &Because) {
-    let rule = &because.rule;
-    match level {
-        DiskLevel::Fine => tracing::info!(rule, "{}", because.sentence),
-        DiskLevel::Low => tracing::warn!(rule, "{}", because.sentence),
-        DiskLevel::Full => tracing::warn!(rule, "{}", because.sentence),
     }
 }
 

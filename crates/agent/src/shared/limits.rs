@@ -25,6 +25,20 @@ pub const PROBE_GRACE: Duration = Duration::from_millis(20);
 
 /// Time between two checks that a running server still has its data directory.
 pub const DATA_LOOK: Duration = Duration::from_secs(1);
+/// Time between two checks of a disk that is low on space, or takes a copy. One statement can write
+/// hundreds of megabytes a second.
+pub const DISK_LOOK_FAST: Duration = Duration::from_millis(100);
+/// How long a copy that lacks space waits for the proof that lets it delete the old data, before it
+/// reports that it waits. It measures the space again no sooner.
+pub const COPY_PROOF_WAIT: Duration = Duration::from_secs(3);
+/// A waiting copy pauses this many times as long as it took to list the writer's files.
+pub const COPY_MEASURE_PAUSES: u32 = 10;
+/// How long a copy that has run out of space needs more than it had. The database may shrink meanwhile.
+pub const COPY_NEED_LASTS: Duration = Duration::from_secs(600);
+/// Pause after an upgrade's copy has lacked space. Each attempt costs its source a checkpoint.
+pub const SPARE_COPY_RETRY: Duration = Duration::from_secs(10);
+/// How long `quorate rebuild` waits for the size of the copy, before it begins without.
+pub const REBUILD_MEASURE_WAIT: Duration = Duration::from_secs(10);
 /// Least time between two reports of a copy or a patch. Each costs a cycle of the loop.
 pub const TRANSFER_REPORT_EVERY: Duration = Duration::from_millis(250);
 /// How long a list of backups waits for the writer to make the folder of a new archive.

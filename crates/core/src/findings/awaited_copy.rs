@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::{Scene, recent};
 use crate::NodeId;
 use crate::because::list;
+use crate::coordinator::ClusterView;
 use crate::document::Timing;
 use crate::finding::Finding;
 use crate::status::Doing;
@@ -34,7 +35,7 @@ fn awaited_copy(scene: &Scene<'_>) -> Option<Finding> {
             format!("{node} ({})", it.progress.as_deref().unwrap_or("no estimate yet"))
         })
         .collect();
-    let steps = steps_to_write(scene, &holders, view.state.data_nodes().filter(counts).count());
+    let steps = steps_to_write(view, &holders);
     // If the document allows fewer copies, the coordinator changes the rule by itself.
     if copying.is_empty() || steps.is_empty() {
         return None;
@@ -49,9 +50,11 @@ fn awaited_copy(scene: &Scene<'_>) -> Option<Finding> {
     Some(Finding::new("cluster", "writes-await-copy", sentence).critical().remedy(remedy))
 }
 
-/// The changes of the cluster document after which `holders` are enough, of so many `nodes`.
-fn steps_to_write(scene: &Scene<'_>, holders: &BTreeSet<NodeId>, nodes: usize) -> Vec<String> {
-    let Scene { view, document, .. } = scene;
+/// The changes of the cluster document after which `holders` are enough.
+pub(crate) fn steps_to_write(view: &ClusterView<'_>, holders: &BTreeSet<NodeId>) -> Vec<String> {
+    let document = view.state.document();
+    let counts = |node: &NodeId| document.node(*node).counts(document.timing);
+    let nodes = view.state.data_nodes().filter(counts).count();
     let lower = |key, least: u8, present: usize| {
         (usize::from(least) > present).then(|| format!("run `quorate config set {key} {present}`"))
     };

@@ -85,10 +85,7 @@ fn disk(node: NodeId, is_writer: bool, standing: &DiskStanding) -> Option<Findin
             format!("only {free} % of {node}'s disk is free ({} MB)", standing.disk.free >> 20)
         }
         _ if is_writer => format!("{node}, the writer, is low on disk space: {why}"),
-        // Quorate stops writes only for the writer's disk. PostgreSQL ends on a full standby.
-        _ => format!(
-            "{node} is low on disk space; its PostgreSQL may stop, but the writer keeps running. {why}"
-        ),
+        _ => format!("{node} is low on disk space, and its PostgreSQL may stop: {why}"),
     };
     let finding = of_rule(AREA, Rule::Disk, sentence).about(node);
     Some(if free < DISK_CRITICAL_PERCENT { finding.critical() } else { finding })

@@ -1,9 +1,10 @@
-//! Findings about replication slots, and about a writer whose disk is too full for more WAL.
+//! Findings about replication slots, and about a disk that stops writes.
 
 use super::{Scene, of_rule, recent};
 use crate::alert::Rule;
 use crate::finding::{Finding, Severity};
-use crate::slots::{DiskLevel, Level, Next};
+use crate::slots::{Level, Next};
+use crate::write_stop::WriteStop;
 
 const AREA: &str = "slots";
 
@@ -31,10 +32,7 @@ pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
         let sentence = format!("{more} more slots need attention");
         all.push(Finding::new(AREA, "more-slots", sentence).remedy("See `quorate slots`"));
     }
-    let disk = recent(scene.view, writer).and_then(|status| status.disk.as_ref());
-    if let Some(disk) = disk.filter(|disk| disk.level == DiskLevel::Full) {
-        all.push(
-            of_rule(AREA, Rule::WritesStopped, &disk.because.sentence).about(writer).critical(),
-        );
+    if let Some(because) = recent(scene.view, writer).and_then(WriteStop::reported) {
+        all.push(of_rule(AREA, Rule::WritesStopped, &because.sentence).about(writer).critical());
     }
 }

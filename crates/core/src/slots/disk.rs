@@ -39,8 +39,8 @@ pub struct DiskSpec {
     /// live.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warn_bytes: Option<u64>,
-    /// Bytes of free space on the writer's disk below which writes stop. 0: never. Unset: a
-    /// twentieth of the disk, at least 64 MB and at most 1 GB. Changes live.
+    /// Bytes of free space below which writes stop, on the writer or a standby that commits need.
+    /// 0: never. Unset: a twentieth of the disk, at least 64 MB and at most 1 GB. Changes live.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_bytes: Option<u64>,
     /// Bytes of each node's reserve. 0: none. Unset: a fiftieth of the disk, at most 64 MB. Changes
@@ -155,6 +155,14 @@ pub struct DiskStanding {
     pub because: Because,
 }
 
+impl DiskStanding {
+    /// Whether open transactions have used up their share of `stop_bytes`, a quarter. The rest is
+    /// for the time until they are cancelled, and for the statements that free space.
+    pub fn is_nearly_gone(&self) -> bool {
+        self.disk.free < self.stop - self.stop / 4
+    }
+}
+
 /// Determines a disk's state over time.
 #[derive(Debug, Default)]
 pub struct DiskGuard {
@@ -178,7 +186,8 @@ impl DiskGuard {
         let limits = spec.limits(disk.total);
         let wanted = reserve_of(spec, disk.total);
         // A deleted reserve must be created again first, so its space does not count as free.
-        let room = disk.free.saturating_sub(wanted.saturating_sub(reserve));
+        let owed = wanted.saturating_sub(reserve);
+        let room = disk.free.saturating_sub(owed);
         self.stop_or_resume(disk.free, room, limits, now);
         let full_ms = lasts(disk.free, self.pace.shrinks());
         let level = match (self.stopped, disk.free < limits.warn) {
@@ -186,7 +195,8 @@ impl DiskGuard {
             (false, true) => DiskLevel::Low,
             (false, false) => DiskLevel::Fine,
         };
-        let because = sentence(level, disk, limits, full_ms);
+        let resume = limits.resume.saturating_add(owed);
+        let because = sentence(level, disk, DiskLimits { resume, ..limits }, full_ms);
         let becomes = match reserve {
             0 if wanted > 0 && room >= limits.warn => Reserve::Make(wanted),
             0 => Reserve::Keep,
@@ -249,6 +259,7 @@ pub fn hand_over(view: &HandOver<'_>) -> Option<(NodeId, Because)> {
     Some((*node, Because::new("disk-04", text)))
 }
 
+/// True on the writer and on a standby, because it names no consequence.
 fn sentence(level: DiskLevel, disk: Disk, limits: DiskLimits, full_ms: Option<u64>) -> Because {
     let (free, total) = (bytes(disk.free), bytes(disk.total));
     let (stop, resume) = (bytes(limits.stop), bytes(limits.resume));
@@ -260,14 +271,14 @@ fn sentence(level: DiskLevel, disk: Disk, limits: DiskLimits, full_ms: Option<u6
         DiskLevel::Fine => Because::new("disk-01", format!("{free} of {total} are free{until}")),
         DiskLevel::Low => Because::new(
             "disk-02",
-            format!("{free} of {total} are free, and writes stop below {stop}{until}"),
+            format!("{free} of {total} are free, and the disk counts as full below {stop}{until}"),
         ),
+        DiskLevel::Full if disk.free >= limits.resume => {
+            Because::new("disk-03", format!("{free} of {total} have been free for only a moment"))
+        }
         DiskLevel::Full => Because::new(
             "disk-03",
-            format!(
-                "{free} of {total} are free, less than {stop}. Quorate stops writes on the writer \
-                 until {resume} are free"
-            ),
+            format!("{free} of {total} are free, and the disk counts as full until {resume} are"),
         ),
     }
 }
@@ -311,6 +322,18 @@ mod tests {
         assert_eq!(see(500, 5), DiskLevel::Full, "the wait begins again");
         assert_eq!(see(800, 6), DiskLevel::Full);
         assert_eq!(see(800, 6 + DISK_CALM.as_secs()), DiskLevel::Low);
+    }
+
+    #[test]
+    fn the_sentence_is_true_while_space_returns() {
+        let (mut guard, spec) = (DiskGuard::default(), DiskSpec::default());
+        let mut see =
+            |free, reserve| guard.see(disk(free), reserve * MB, &spec, at(0)).0.because.sentence;
+        let full = "of 10.0 GB are free, and the disk counts as full until";
+        assert_eq!(see(500, 64), format!("500.0 MB {full} 768.0 MB are"));
+        assert_eq!(see(600, 64), format!("600.0 MB {full} 768.0 MB are"));
+        assert_eq!(see(800, 0), format!("800.0 MB {full} 832.0 MB are"), "with the reserve");
+        assert_eq!(see(900, 0), "900.0 MB of 10.0 GB have been free for only a moment");
     }
 
     #[test]

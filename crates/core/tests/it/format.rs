@@ -152,6 +152,7 @@ const NEWER: &[(&str, &str)] = &[
     ("status::WriterStatus", "folder"),
     ("status::WriterStatus", "region"),
     ("status::WriterStatus", "replay"),
+    ("status::WriterStatus", "writes_stopped"),
 ];
 
 #[test]

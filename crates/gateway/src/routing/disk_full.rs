@@ -1,5 +1,5 @@
-//! Stops writes while the disk that holds the writer's WAL is almost full, before the server itself
-//! would stop.
+//! Stops writes while a WAL disk that commits need is almost full, before the server there would
+//! stop.
 //!
 //! New transactions are made read-only, so PostgreSQL decides what is a write. In transactions that
 //! began earlier, the gateway rejects statements that surely write. Reads, settings and the ends of
@@ -35,7 +35,7 @@ pub(crate) fn report(worker: &Worker) -> Option<Report> {
     let view = worker.view();
     let facts = view.full.as_deref()?;
     Some(
-        Report::error("53100", "writes have stopped: the writer's disk is almost full")
+        Report::error("53100", "writes have stopped: a disk is almost full")
             .detail(facts.to_owned())
             .hint(
                 "Reads continue. SET quorate.allow_writes_when_full = on, then DROP or TRUNCATE \

@@ -6,7 +6,7 @@ use super::{Admin, Pool, field, literal, need};
 use crate::Error;
 
 /// Bytes of a statement's text: as many as PostgreSQL keeps by default.
-const STATEMENT_MAX: usize = 1024;
+pub(super) const STATEMENT_MAX: usize = 1024;
 
 /// Blockers of one process. In a long queue for a lock, each waits for all those before it.
 const BLOCKERS_MAX: usize = 8;

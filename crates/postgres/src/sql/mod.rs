@@ -37,6 +37,7 @@ mod subscriptions;
 mod unlogged;
 mod validation_query;
 mod wraparound;
+mod writing_statements;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -69,6 +70,7 @@ pub use subscriptions::Subscription;
 use tokio::sync::{Semaphore, watch};
 use tokio_postgres::SimpleQueryRow;
 pub use unlogged::UnloggedSearch;
+pub use writing_statements::WritingStatement;
 
 use crate::limits::{LOGIN_QUESTIONS_MAX, READY_POLL};
 use crate::{Error, Patience, ServerOptions, Status};

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use quorate_core::human_readable::bytes;
+use quorate_core::slots::DiskSpec;
 use quorate_core::{Lsn, TimelineId};
 
 use crate::bootstrap::replace_signal;
@@ -83,15 +84,18 @@ pub(crate) fn settle(options: &ServerOptions, into: &Path, size: u64) -> Result<
         return Err(Error::Directory { path: into.to_owned(), reason });
     }
     let there = into.ancestors().find(|dir| dir.exists()).unwrap_or(into);
-    let free = room_at(there)?.free;
-    if size > free {
-        let (size, free) = (bytes(size), bytes(free));
+    let disk = room_at(there)?;
+    // Replay needs WAL, and a node on the same disk must not stop its writes.
+    let spare = DiskSpec::default().limits(disk.total).resume;
+    if size.saturating_add(spare) > disk.free {
+        let (size, spare, free) = (bytes(size), bytes(spare), bytes(disk.free));
         return Err(Error::Past {
             reason: format!(
-                "the data directory needs {size}, but {} has only {free} free",
+                "the data directory needs {size}, and {spare} must stay free, but {} has only \
+                 {free} free",
                 there.display()
             ),
-            hint: "Choose a directory on another disk.",
+            hint: "Free space on that disk, or restore on another one.",
         });
     }
     enter(options, into)?;
@@ -536,6 +540,18 @@ mod tests {
             begin_restore(&super::home(options.install, options.run_as, &other), &other, u64::MAX);
         assert!(error.unwrap_err().to_string().contains("free"));
         assert!(!other.exists());
+    }
+
+    #[test]
+    fn a_restore_that_would_barely_fit_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let into = dir.path().join("look");
+        let options = options(&into);
+        let disk = room_at(dir.path()).unwrap();
+        let size = disk.free.saturating_sub(DiskSpec::default().limits(disk.total).stop / 2);
+        let error = begin_restore(&options, &into, size).unwrap_err().to_string();
+        assert!(error.contains(&format!("needs {}, and", bytes(size))), "{error}");
+        assert!(!into.exists());
     }
 
     #[test]

@@ -237,7 +237,7 @@ async function rebuild(cluster, tab, behind) {
   await tab.go("/page/actions");
   must(await tab.until(`document.querySelector("#act option[value=${victim}]")`, PAGE_MS_MAX), `the page offers to rebuild ${victim}`);
   const text = await ask(tab, "rebuild", victim);
-  must(text.includes(`${victim} deletes its data directory`) && text.includes("data nodes are left"), `the question names the remaining copies: ${text}`);
+  must(text.includes(`${victim} replaces its data directory`) && text.includes("data nodes are left"), `the question names the remaining copies: ${text}`);
   await tab.shot("question-grave");
   await behind.reset();
   await confirm(tab);

@@ -12,6 +12,7 @@ use crate::features::{
 use crate::node::{Node, Order};
 
 mod hooks;
+mod rebuild;
 mod status;
 
 /// A node with all its features.

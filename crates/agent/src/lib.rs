@@ -25,6 +25,10 @@
 //!   `postgres/src/sql/marker.rs`, `postgres/src/sql/own_row.rs`
 //! - Unlogged tables over a restart: `database/directory/unlogged.rs` →
 //!   `postgres/src/unlogged_files.rs`
+//! - A full disk: `features/slots/disk_watch.rs` → `core/src/slots/disk.rs`,
+//!   `core/src/write_stop.rs`
+//! - Space for a copy: `run/copy_space.rs` → `core/src/copy_space.rs`,
+//!   `postgres/src/transfer/space.rs`
 //! - A node from the archive: `run/new_data.rs` → `features/backup/seed.rs` →
 //!   `core/src/backup/seed.rs`
 //! - A cluster that follows: `features/follow.rs` → `core/src/node/follower.rs`

@@ -14,6 +14,7 @@ use crate::shared::limits::{CONFIRM_RETRY, CYCLE, LEASE_LOOK, MESSAGES_MAX, PROB
 use crate::term::reign::Reign;
 
 pub mod coordinator;
+pub(crate) mod copy_space;
 mod early_fork;
 mod jobs;
 mod local;

@@ -63,7 +63,7 @@ endpoints! {
     Drain: Post "/api/drain", DrainRequest => OnNode, example {"node": "n2"};
     /// Let a drained node serve clients again.
     Undrain: Post "/api/undrain", DrainRequest => OnNode, example {"node": "n2"};
-    /// Delete a standby's data directory and copy the writer's.
+    /// Replace a standby's data directory with a new copy.
     Rebuild: Post "/api/rebuild", RebuildRequest => OnNode, errors [409, 503, 504],
         example {"node": "n2"};
     /// Remove a node from the cluster.

@@ -36,6 +36,7 @@ pub mod admission;
 pub mod authority;
 pub mod candidates;
 pub mod coordinator;
+pub mod copy_space;
 pub mod disk;
 pub mod drain;
 pub mod failback;

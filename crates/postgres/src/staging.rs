@@ -85,7 +85,12 @@ impl Staging {
         with_suffix(target, &format!(".{kind}")).join(NOTES)
     }
 
-    /// The same file of this attempt.
+    /// The new directory of an earlier attempt.
+    pub(crate) fn old_path(target: &Path, kind: &str) -> PathBuf {
+        with_suffix(target, &format!(".{kind}")).join("data")
+    }
+
+    /// The file for the places of this attempt.
     pub(crate) fn notes(&self) -> PathBuf {
         self.opened.join(NOTES)
     }

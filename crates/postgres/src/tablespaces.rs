@@ -107,7 +107,7 @@ pub(crate) fn own(options: &ServerOptions) -> String {
     format!("{COPY}{hash:08x}-")
 }
 
-fn is_named(place: &Path, prefix: &str) -> bool {
+pub(crate) fn is_named(place: &Path, prefix: &str) -> bool {
     place.file_name().is_some_and(|name| name.as_bytes().starts_with(prefix.as_bytes()))
 }
 

@@ -19,6 +19,7 @@ mod own_wal;
 mod patch;
 mod patch_file;
 mod source;
+mod space;
 mod worker;
 
 use std::path::Path;
@@ -31,6 +32,7 @@ pub use patch_file::exists as has_patch;
 use quorate_core::{Lsn, TimelineId};
 pub use quorate_wal::patch::Doubt;
 use source::Session;
+pub use space::{Held, free_for_copy, may_compress};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 pub use worker::Step;
 
@@ -121,6 +123,24 @@ impl Transfers {
             Ok(own.record_from(fork)?.map(|_| fork))
         })
         .await
+    }
+
+    /// The first position of the WAL that a start needs, and that no file in `pg_wal` has.
+    ///
+    /// # Errors
+    /// [`Error::Io`], also if `pg_wal` itself is missing: its disk may not be mounted.
+    pub async fn missing_wal(&self) -> Result<Option<Lsn>, Error> {
+        self.work(None, drop, own_wal::missing).await
+    }
+
+    /// Lets the writer flush a new WAL record, and returns its end.
+    ///
+    /// # Errors
+    /// As for [`Self::patch`].
+    pub async fn write_record(&self, writer: &Path) -> Result<Lsn, Error> {
+        let session = Session::open(writer).await?;
+        let source = session.source();
+        self.work(None, drop, move |_| source.end_point()).await
     }
 
     /// Checks that `pg_rewind` would leave no diverged hints. It begins at the last shared checkpoint,

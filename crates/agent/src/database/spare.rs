@@ -4,11 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_core::human_readable::bytes;
+use quorate_core::slots::DiskSpec;
+use quorate_postgres::transfer::{Transfers, free_for_copy, may_compress};
 use quorate_postgres::{Admin, Install, Mode, ServerOptions, Settings, Status};
 use quorate_sql::{Error, Server};
+use tokio::sync::watch;
 
 use crate::database::Database;
-use crate::shared::limits::START_WAIT;
+use crate::shared::limits::{SPARE_COPY_RETRY, START_WAIT};
 use crate::shared::progress::{Progress, failed};
 
 /// A spare. Dropping it stops its server at once.
@@ -52,25 +55,50 @@ impl Spare {
             .map(|control| control.system_id)
     }
 
-    /// Replaces its data by a copy of the server behind a socket directory.
+    /// Replaces its data by a copy of the server behind a socket directory. If that does not fit, the
+    /// old data goes, so that the next attempt has its space.
     pub async fn copy(&self, from: &Path, progress: &Progress) -> Result<(), Error> {
         self.process.stop(Mode::Immediate).await;
+        let held = Transfers::new(Arc::clone(&self.options)).hold().await;
+        held.discard_copy().await.map_err(failed)?;
+        let room = self.room_for_copy(from).await.map_err(failed)?;
+        let (sizes, mut size) = watch::channel(0);
         let on_progress = |done, total| {
+            sizes.send_replace(total);
             progress.step(format!(
                 "copying the data directory: {} of {}",
                 bytes(done),
                 bytes(total)
-            ))
+            ));
         };
-        let copied = quorate_postgres::clone_from(
-            &self.options,
-            &Settings::default(),
-            from,
-            None,
-            on_progress,
-        )
-        .await;
-        copied.map(drop).map_err(failed)
+        let settings = Settings::default();
+        let copy = quorate_postgres::clone_from(&self.options, &settings, from, None, on_progress);
+        let too_large = async { size.wait_for(|total| *total > room).await.map(|total| *total) };
+        let needed = tokio::select! {
+            copied = Box::pin(copy) => return copied.map(drop).map_err(failed),
+            Ok(needed) = too_large => needed,
+        };
+        quorate_postgres::spare::discard(&self.options).await.map_err(failed)?;
+        let problem = format!(
+            "a copy for {} needs {}, but the disk of {} has room for {}: add space",
+            self.server.name,
+            bytes(needed),
+            self.options.data_dir.display(),
+            bytes(room)
+        );
+        progress.problem(Some(problem.clone()));
+        tokio::time::sleep(SPARE_COPY_RETRY).await;
+        Err(Error::Refused(problem))
+    }
+
+    /// The greatest copy that leaves the node's own server its writes. Unlimited if the size of a
+    /// copy does not show what it takes of this disk.
+    async fn room_for_copy(&self, from: &Path) -> Result<u64, quorate_postgres::Error> {
+        if may_compress(&self.options.data_dir) || quorate_postgres::has_tablespaces(from).await? {
+            return Ok(u64::MAX);
+        }
+        let disk = free_for_copy(&self.options)?;
+        Ok(disk.free.saturating_sub(DiskSpec::default().limits(disk.total).resume))
     }
 
     /// Single-user mode has given Quorate's table OIDs below 16384, which the new version may use for

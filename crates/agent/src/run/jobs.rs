@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_core::finding::Finding;
 use quorate_core::node::{Data, Job};
 use quorate_core::{Lsn, NodeId, Term, TimelineId};
 use quorate_postgres::Mode;
@@ -9,7 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::early_fork;
 use super::messages::{Handles, Message, Outcome, failed};
-use super::new_data::{clone, install, patch, rewind, settle};
+use super::new_data::{clone, give_up_without_wal, install, patch, rewind, settle};
 use crate::database::{Database, Part};
 use crate::node::Node;
 use crate::shared::limits::JOB_RETRY;
@@ -34,6 +35,8 @@ struct Running {
     job: Job,
     /// The term it was decided in.
     term: Term,
+    /// Set while it waits for space.
+    lacks_space: Option<Finding>,
     task: JoinHandle<()>,
 }
 
@@ -103,7 +106,7 @@ impl Jobs {
             }
             let _ = handles.messages.send(Message::JobDone { job: id, outcome }).await;
         });
-        self.running = Some(Running { id, job, term, task });
+        self.running = Some(Running { id, job, term, lacks_space: None, task });
     }
 
     /// Shows a patch or a rewind as the copy that it has become.
@@ -111,6 +114,18 @@ impl Jobs {
         if let Some(running) = self.running.as_mut().filter(|it| it.job == Job::Rewind) {
             running.job = Job::Clone;
         }
+    }
+
+    /// Notes whether the copy in progress waits for space.
+    pub(super) fn note_lack_of_space(&mut self, finding: Option<Finding>) {
+        if let Some(running) = self.running.as_mut().filter(|it| it.job == Job::Clone) {
+            running.lacks_space = finding;
+        }
+    }
+
+    /// The finding of a copy that waits for space.
+    pub(super) fn lack_of_space(&self) -> Option<Finding> {
+        self.running.as_ref()?.lacks_space.clone()
     }
 
     /// Cancels the job in progress, and ends the processes that it started.
@@ -219,7 +234,8 @@ async fn start(handles: &Handles, database: &Database) -> Outcome {
         Ok(()) => Outcome::Done,
         Err(e) => {
             database.server.stop(Mode::Immediate).await;
-            failed("start the server", &e)
+            let lost = give_up_without_wal(handles, database).await;
+            lost.unwrap_or_else(|| failed("start the server", &e))
         }
     }
 }

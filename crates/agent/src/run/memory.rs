@@ -115,6 +115,7 @@ impl Memory {
                 }
             }
             Message::Copies => self.jobs.turn_into_copy(),
+            Message::LacksSpace(finding) => self.jobs.note_lack_of_space(finding.map(|it| *it)),
             Message::Current => self.terms.current = true,
             Message::Progress(text) => self.jobs.progress = Some(text),
             Message::Term(news) => {
@@ -167,7 +168,7 @@ impl Memory {
             }
             Outcome::Failed { .. } => {}
             Outcome::Spoilt { why } => {
-                tracing::warn!(why, "the rewind failed: this node copies the data directory")
+                tracing::warn!(why, "the data directory is unusable: this node copies it again")
             }
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_core::finding::Finding;
 use quorate_core::report::Report;
 use quorate_core::state::Change;
 use quorate_core::{Lsn, Term};
@@ -33,6 +34,8 @@ pub(super) enum Message {
     },
     /// A patch or a rewind has turned into a copy.
     Copies,
+    /// A copy waits for space, or does so no longer.
+    LacksSpace(Option<Box<Finding>>),
     /// The local state has everything that consensus agreed on before this process began.
     Current,
     /// The progress of the job, for people.
@@ -64,7 +67,7 @@ pub(super) enum Outcome {
     NotPromoted { term: Term, why: String },
     /// It failed. The next decision may try it again.
     Failed { what: &'static str, why: String },
-    /// A rewind or a damaged patch has left the data unusable.
+    /// The data is unusable: after a rewind, by a damaged patch, or without its WAL.
     Spoilt { why: String },
 }
 

@@ -10,6 +10,8 @@ use quorate_postgres::transfer::{Doubt, Step};
 use quorate_postgres::{Error, Mode, WriterSizes};
 use tokio::sync::mpsc;
 
+use super::copy_space::within_space;
+use super::memory::other_writer;
 use super::messages::{Handles, Message, Outcome, failed};
 use crate::database::Database;
 use crate::shared::limits::TRANSFER_REPORT_EVERY;
@@ -20,6 +22,10 @@ pub(super) async fn clone(
     database: &Database,
     source: (NodeId, Term),
 ) -> Outcome {
+    within_space(handles, database, source, || from_anywhere(handles, database, source)).await
+}
+
+async fn from_anywhere(handles: &Handles, database: &Database, source: (NodeId, Term)) -> Outcome {
     let (hooks, messages) = (&handles.hooks, handles.messages.clone());
     database.relays.copy.set_target(Some(hooks.copy_target(source)));
     let report = move |text| drop(messages.try_send(Message::Progress(text)));
@@ -82,7 +88,7 @@ pub(super) async fn patch(
     copy_instead(handles, database, source, &doubt).await
 }
 
-/// The old data stays until the copy is complete, and spares it the pages that are equal.
+/// If the old data can stay until the copy is complete, it spares the copy the pages that are equal.
 async fn copy_instead(
     handles: &Handles,
     database: &Database,
@@ -91,7 +97,17 @@ async fn copy_instead(
 ) -> Outcome {
     tracing::warn!("this node copies the data directory, because {why}");
     let _ = handles.messages.send(Message::Copies).await;
-    Box::pin(from_source(handles, database, source)).await
+    within_space(handles, database, source, || from_source(handles, database, source)).await
+}
+
+/// After a failed start: gives up data whose WAL is gone, once there is a server to copy. Until then,
+/// an operator can put the WAL back.
+pub(super) async fn give_up_without_wal(handles: &Handles, database: &Database) -> Option<Outcome> {
+    let state = handles.node.parts.consensus.state();
+    let has_source =
+        other_writer(&handles.node, &state).is_some() || handles.hooks.facts(&state).source_serves;
+    let from = database.transfers.missing_wal().await.ok()?.filter(|_| has_source)?;
+    Some(spoil(database, &Doubt::OwnGap(from).into()))
 }
 
 fn spoil(database: &Database, error: &Error) -> Outcome {

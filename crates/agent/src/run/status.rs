@@ -72,6 +72,7 @@ pub(super) fn publish(handles: &Handles, memory: &Memory, state: &State, decisio
         vitals: Default::default(),
     };
     handles.hooks.complete_status(&mut status, state);
+    status.vitals.findings.extend(memory.jobs.lack_of_space());
     #[cfg(feature = "sabotage")]
     crate::shared::sabotage::distort(&mut status);
     let follows = feeds(&status, status.term).then_some(status.term);

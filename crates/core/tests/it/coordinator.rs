@@ -24,6 +24,7 @@ use crate::fixture::{member, node, reign, report, rule, state};
 mod awaited_copy;
 mod distance;
 mod fitness;
+mod full_disks;
 
 const END: u64 = 100 * 1024 * 1024;
 

@@ -79,7 +79,7 @@ fn diverged_tail(intent: &str, document: &str, rewind_works: bool) -> Result<()>
     cluster.heal();
     settle(&scenario, &cluster, workload)?;
     if rewind_works {
-        ensure!(!cluster.node(&old)?.log().contains("the rewind failed"), "the rewind failed");
+        ensure!(!cluster.node(&old)?.log().contains("directory is unusable"), "the rewind failed");
         ensure!(!cluster.node(&old)?.log().contains("once more"), "it replayed its WAL twice");
     }
     let way = match (document, rewind_works) {

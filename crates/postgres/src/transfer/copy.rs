@@ -24,7 +24,7 @@ use crate::staging::Staging;
 use crate::tablespaces::{self, Place, Tablespace, base};
 use crate::{Error, ServerOptions, Settings, clone};
 
-const KIND: &str = "cloning";
+pub(super) const KIND: &str = "cloning";
 
 impl Transfers {
     /// Replaces the data directory of a stopped server, once the copy is complete. The writer reads at

@@ -22,6 +22,16 @@ pub(super) fn open(worker: &Worker) -> Result<(ControlFile, LocalWal), Error> {
     Ok((control, LocalWal { dirs: vec![data.join("pg_wal")], history }))
 }
 
+/// The first segment from the last checkpoint's beginning to its record that has no file.
+pub(super) fn missing(worker: &Worker) -> Result<Option<Lsn>, Error> {
+    let Some(control) = bookmarks::own_control(worker.options()) else { return Ok(None) };
+    let size = control.segment_bytes();
+    let present = timelines::segments(&worker.data().join("pg_wal"), size)?;
+    let mut needed = control.redo().0 / size..=control.checkpoint().0 / size;
+    let missing = needed.find(|number| present.iter().all(|(_, found)| found != number));
+    Ok(missing.map(|number| Lsn(number * size)))
+}
+
 /// Where the two histories part. The node may have no WAL after that.
 pub(super) fn fork(own: &LocalWal, writers: &History) -> Option<Lsn> {
     let History { timeline, forks, .. } = own.history.clone();

@@ -332,7 +332,11 @@ pub enum Command {
         #[arg(long, default_value_t = 120)]
         wait: u64,
     },
-    /// Delete a standby's data directory and copy the writer's.
+    /// Replace a standby's data directory with a new copy.
+    ///
+    /// The copy comes from the archive or the writer. The old data stays until it is complete. If both
+    /// do not fit on the disk, the old data is deleted first, once a commit quorum of other nodes holds
+    /// every commit. If the copy would have to wait for space, the command changes nothing.
     Rebuild {
         /// The node.
         node: NodeId,

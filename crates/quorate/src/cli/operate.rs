@@ -331,8 +331,8 @@ async fn wait_following(global: &Global, node: NodeId, wait: u64) -> Result<()> 
 /// `quorate rebuild`.
 pub(crate) async fn rebuild(global: &Global, node: NodeId, yes: bool) -> Result<()> {
     let question = format!(
-        "{node} will delete its data directory and copy the writer's. Meanwhile, the \
-         cluster has one standby fewer."
+        "{node} will stop, and replace its data directory with a new copy. If both do not fit on its \
+         disk, it deletes the old data first. Meanwhile, the cluster has one standby fewer."
     );
     confirm(&question, yes)?;
     let text = |_| format!("Quorate is rebuilding {node}: see `quorate status --watch`");

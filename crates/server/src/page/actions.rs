@@ -296,7 +296,10 @@ fn rebuild(node: NodeId, status: &ClusterStatus) -> Result<Consequence, String> 
     let copies =
         if left.len() == 1 { "One data node is left" } else { "These data nodes are left" };
     let mut points = vec![
-        format!("{node} deletes its data directory, and copies the data directory from {writer}."),
+        format!(
+            "{node} replaces its data directory with a copy from {writer} or the archive. If both do \
+             not fit on its disk, it deletes the old data first."
+        ),
         format!("Meanwhile {node} answers no clients. {copies}: {}.", list(&left)),
     ];
     if status.authority.rule().is_some_and(|rule| !rule.is_commit_set(&left)) {
@@ -307,7 +310,7 @@ fn rebuild(node: NodeId, status: &ClusterStatus) -> Result<Consequence, String> 
     }
     Ok(Consequence {
         action: Action::Rebuild(node),
-        question: format!("Delete the data directory of {node} and copy it again?"),
+        question: format!("Replace the data directory of {node} with a new copy?"),
         points,
         button: format!("Rebuild {node}"),
         grave: true,

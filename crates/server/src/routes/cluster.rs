@@ -304,7 +304,7 @@ async fn rebuild(api: Api, ask: RebuildRequest) -> Reply<Rebuild> {
     rebuild_node(&api, ask.node).await
 }
 
-/// Deletes a standby's data and copies the writer's. Without a name, rebuilds this node.
+/// Replaces a standby's data with a new copy. Without a name, rebuilds this node.
 ///
 /// # Errors
 /// The reason why it is impossible.
@@ -320,6 +320,9 @@ pub(crate) async fn rebuild_node(api: &Api, node: Option<NodeId>) -> Reply<Rebui
             "no other node is the writer: Quorate does not delete a data directory that may be \
              the last one",
         ));
+    }
+    if let Some(why) = Box::pin(api.agent.refuses_rebuild()).await {
+        return Err(refused(format!("the rebuild has not begun, because {why}")));
     }
     order(api, Duration::from_secs(30), Order::Rebuild).await?;
     Ok(OnNode { node: status.me })

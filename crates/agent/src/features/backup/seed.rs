@@ -15,6 +15,7 @@ use quorate_backup::{
     Feeder, FullFolders, Patience, Store, Unpack, periodic_listing, room_to_unpack,
 };
 use quorate_core::backup::{BackupRecord, Listing, SeedView, choose_seed};
+use quorate_core::copy_space::spare_bytes;
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::limits::{LOG_KEPT_AHEAD, LOG_KEPT_SHARE};
 use quorate_core::node::Data;
@@ -116,7 +117,8 @@ impl<'a> Seed<'a> {
             kept_bytes: state.document().disk.keep_bytes.unwrap_or(disk.total / LOG_KEPT_SHARE),
         };
         let (backup, end) = choose_seed(&listing, &view)?;
-        let room = room_to_unpack(&listing, backup) + end.bytes_since(backup.from);
+        let spare = spare_bytes(&state.document().disk, disk.total);
+        let room = room_to_unpack(&listing, backup) + end.bytes_since(backup.from) + spare;
         if room > disk.free {
             return Err(format!("the backup and its WAL need {} of free space", bytes(room)));
         }

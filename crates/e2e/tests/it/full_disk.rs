@@ -10,7 +10,7 @@ use quorate_e2e::{Cluster, Scenario, limits, local, needs, process};
 use crate::slots::session;
 
 /// Free space on a node's disk, in megabytes.
-fn free(cluster: &Cluster, node: &str) -> Result<u64> {
+pub(crate) fn free(cluster: &Cluster, node: &str) -> Result<u64> {
     let dir = cluster.node(node)?.dir().to_owned();
     let out = Command::new("df").args(["--output=avail", "-B1M"]).arg(dir).output()?;
     let said = String::from_utf8(out.stdout)?;
@@ -18,7 +18,7 @@ fn free(cluster: &Cluster, node: &str) -> Result<u64> {
 }
 
 /// Fills a node's disk except for this many megabytes.
-fn leave(cluster: &Cluster, node: &str, megabytes: u64) -> Result<()> {
+pub(crate) fn leave(cluster: &Cluster, node: &str, megabytes: u64) -> Result<()> {
     let taken = free(cluster, node)?.saturating_sub(megabytes);
     let mut ballast = std::fs::File::create(cluster.node(node)?.dir().join("ballast"))?;
     (0..taken).try_for_each(|_| ballast.write_all(&[0; 1 << 20]))?;

@@ -7,6 +7,7 @@
 mod access;
 mod archive;
 mod clients;
+mod disks;
 mod hosts;
 mod operator;
 mod regions;

@@ -305,7 +305,13 @@ impl Snapshot {
             let Finding { id, subject, severity, .. } = finding;
             (vec![("id", id.as_str()), ("subject", subject), ("severity", severity.as_str())], 1.0)
         });
-        out.all(&gauge("quorate_finding", "1 for each present problem, however new."), series)
+        out.all(&gauge("quorate_finding", "1 for each present problem, however new."), series)?;
+        let claims = self.status.claims.iter().map(|claim| {
+            let is_confirmed = claim.verdict == quorate_core::claim::Verdict::Confirmed;
+            (vec![("id", claim.id.as_str())], f64::from(is_confirmed))
+        });
+        let help = "1 while recent evidence confirms a claim of the headline, otherwise 0.";
+        out.all(&gauge("quorate_claim_confirmed", help), claims)
     }
 
     fn alerts(&self, out: &mut Out<'_>) -> fmt::Result {

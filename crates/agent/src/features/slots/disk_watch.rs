@@ -7,6 +7,7 @@ use quorate_core::Because;
 use quorate_core::because::list;
 use quorate_core::coordinator::ClusterView;
 use quorate_core::limits::SLOTS_EVERY;
+use quorate_core::node::Server;
 use quorate_core::slots::{DiskGuard, DiskLevel, DiskStanding, Reserve};
 use quorate_core::state::Change;
 use quorate_core::write_stop::{Brake, WriteStop};
@@ -18,6 +19,7 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use super::{Slots, lock};
 use crate::database::Database;
 use crate::node::Node;
+use crate::shared::background::Task;
 use crate::shared::causes::describe;
 use crate::shared::limits::DISK_LOOK_FAST;
 
@@ -60,7 +62,13 @@ async fn look(
         symptoms.set_inodes(quorate_postgres::inodes(&options));
         (quorate_postgres::room(&options), quorate_postgres::reserved(&options))
     });
+    database.background.begin(Task::DiskSpace);
     let (disk, reserve) = asked.await.ok()?;
+    let runs = matches!(database.probes.fact(), Server::Standby | Server::Writer(_));
+    match disk.as_ref().err().filter(|_| runs) {
+        Some(error) => database.background.fail(Task::DiskSpace, describe(error)),
+        None => database.background.rest(&Task::DiskSpace),
+    }
     let document = slots.node.parts.consensus.state().document();
     Some(guard.see(disk.ok()?, reserve, &document.disk, clock::now()))
 }
@@ -105,7 +113,7 @@ fn store(slots: &Slots, disk: Option<DiskStanding>, stop: Option<&WriteStop>) {
 async fn keep_reserve(database: &Database, becomes: Reserve) {
     let options = Arc::clone(&database.options);
     let done = match becomes {
-        Reserve::Keep => return,
+        Reserve::Keep => return database.background.rest(&Task::ReserveFile),
         Reserve::Make(bytes) => spawn_blocking(move || {
             quorate_postgres::reserve(&options, bytes)
                 .map(|()| tracing::info!(bytes, "created the reserve file on the WAL disk"))
@@ -115,7 +123,9 @@ async fn keep_reserve(database: &Database, becomes: Reserve) {
                 .map(|_| tracing::warn!("the WAL disk is full: Quorate deleted the reserve file"))
         }),
     };
-    if let Ok(Err(e)) = done.await {
+    let Ok(done) = done.await else { return };
+    database.background.note(Task::ReserveFile, &done.as_ref().map_err(describe));
+    if let Err(e) = done {
         tracing::warn!(error = %e, "cannot change the reserve file on the WAL disk. {}", e.hint());
     }
 }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use quorate_agent::shared::background::Task;
 use quorate_api::queries::QueriesReport;
 use quorate_core::NodeId;
 use tokio::io::AsyncWriteExt;
@@ -116,7 +117,11 @@ impl Session {
             let _ = stream.shutdown().await;
             let _ = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await;
         });
-        let client = client.await.map_err(|_| Failure::Passing(BROKEN.to_owned()))??;
+        // Any answer shows that the postmaster works, even a rejection.
+        shared.server.background.begin(Task::Login);
+        let client = client.await;
+        shared.server.background.rest(&Task::Login);
+        let client = client.map_err(|_| Failure::Passing(BROKEN.to_owned()))??;
         Ok(Self { client, connection })
     }
 

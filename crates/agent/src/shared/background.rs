@@ -20,6 +20,8 @@ const LONG_PATIENCE: Duration = Duration::from_secs(900);
 /// Work that a node repeats in the background.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Task {
+    /// Logs in to PostgreSQL, as a client's new connection would.
+    Login,
     /// Samples PostgreSQL's sessions.
     Sessions,
     /// Reads how many values the sequences have left.
@@ -54,6 +56,7 @@ impl Task {
     /// Its name, what it does, and what its failure means.
     fn words(&self) -> (&'static str, String, &'static str) {
         let (name, action, effect) = match self {
+            Self::Login => ("login", "log in to its PostgreSQL", "new connections probably hang"),
             Self::Sessions => ("sessions", "sample its sessions", "blocked clients go unnoticed"),
             Self::Sequences => ("sequences", "check its sequences", "one may run out unnoticed"),
             Self::DiskSpace => ("disk-space", "measure its disk", "it may fill unnoticed"),
@@ -145,6 +148,10 @@ impl Background {
             let (name, action, effect) = task.words();
             let error = unfinished.error.as_deref().unwrap_or("it gets no answer");
             let sentence = format!("{me} cannot {action}, so {effect}: {error}");
+            if *task == Task::Login {
+                let finding = Finding::new("hosts", "logins-hang", sentence).about(me).critical();
+                return finding.remedy("See `quorate alerts runbook logins-hang`");
+            }
             let finding = Finding::new("hosts", "task-failing", sentence);
             finding.about(format!("{me}/{name}")).remedy("Remove that cause. Quorate keeps trying")
         };

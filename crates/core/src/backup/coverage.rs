@@ -120,7 +120,14 @@ impl Standing {
             0 => "now".to_owned(),
             ms => format!("{} ago", seconds(Duration::from_millis(ms))),
         };
-        format!("you can restore any moment from {} to {until}", utc(since).replace('T', " "))
+        let doubt = archived
+            .error
+            .as_ref()
+            .map_or("", |_| ", unless the archive is gone: writes to it fail");
+        format!(
+            "you can restore any moment from {} to {until}{doubt}",
+            utc(since).replace('T', " ")
+        )
     }
 }
 

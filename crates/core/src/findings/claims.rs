@@ -3,10 +3,11 @@
 //! The absence of a finding confirms nothing, because its check may not have run. So a finding can
 //! refute a claim, but only a recent report can confirm it.
 
-use super::{Knowledge, Scene, recent, writer, zones};
+use super::{Knowledge, Scene, recent, replay, writer, zones};
 use crate::because::list;
 use crate::candidates::candidates;
 use crate::claim::{ARCHIVE, CLIENTS, COMMITS, Claim, TAKEOVER, Verdict, ZONES};
+use crate::document::Timing;
 use crate::finding::Finding;
 use crate::status::WriterStatus;
 use crate::{NodeId, Policy, observed};
@@ -43,6 +44,9 @@ fn commits(scene: &Scene<'_>, writer: NodeId, findings: &[Finding]) -> Judgement
     if find(findings, &["writes-stopped"]).is_some() {
         return refuted(format!("writes fail on {writer}, because a disk is almost full"));
     }
+    if find(findings, &["read-only"]).is_some() {
+        return refuted(format!("writes fail on {writer}, because transactions are read-only"));
+    }
     if ids_left == Some(0) {
         return refuted(format!("writes fail on {writer}, because it has run out of IDs"));
     }
@@ -55,6 +59,7 @@ fn commits(scene: &Scene<'_>, writer: NodeId, findings: &[Finding]) -> Judgement
 fn clients(scene: &Scene<'_>, writer: NodeId, findings: &[Finding]) -> Judgement {
     let obstacles = [
         ("clients-blocked", "clients wait for a lock on"),
+        ("logins-hang", "new connections hang on"),
         ("gateway-silent", "clients get no answers from the gateway of"),
         ("gateway-paused", "clients wait in the paused gateway of"),
         ("gateway-full", "clients are rejected by the full gateway of"),
@@ -93,10 +98,20 @@ fn takeover(scene: &Scene<'_>, writer: NodeId) -> Option<Judgement> {
     let others = view.voters.iter().filter(|it| **it != writer && recent(view, **it).is_some());
     let eligible = candidates(view).into_iter().filter(|it| it.eligible).map(|it| it.node);
     let eligible: Vec<NodeId> = eligible.collect();
+    let paused = replay::paused_members(scene);
+    let confirming = view.state.authority.cohort().difference(&paused).count().saturating_sub(1);
+    let needed = match scene.document.timing {
+        Timing::Quorum | Timing::Sync => {
+            scene.document.least_copies(view.state.data_nodes().count())
+        }
+        Timing::SemiSync | Timing::Async => 0,
+    };
     Some(if view.state.paused {
         refuted("automation is paused")
     } else if eligible.is_empty() {
         refuted("no standby can take over")
+    } else if !paused.is_empty() && confirming < usize::from(needed) {
+        refuted(format!("a new writer would wait for the paused replay of {}", list(&paused)))
     } else if 2 * others.count() <= view.voters.len() {
         refuted(format!("without {writer}, the voters that run have no majority"))
     } else {

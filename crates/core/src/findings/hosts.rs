@@ -30,6 +30,7 @@ pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
         }
     }
     all.extend(altered(scene));
+    all.extend(read_only(scene));
     clocks(scene, all);
 }
 
@@ -113,6 +114,18 @@ fn settings(node: NodeId, is_writer: bool, server: &ServerStatus, all: &mut Vec<
         let remedy = "`quorate restart --rolling` lowers the values on all nodes";
         all.push(Finding::new(AREA, "settings-kept", sentence).about(node).remedy(remedy));
     }
+}
+
+fn read_only(scene: &Scene<'_>) -> Option<Finding> {
+    let mut settings = scene.document.postgresql.iter();
+    let (name, value) =
+        settings.find(|(name, _)| name.eq_ignore_ascii_case("default_transaction_read_only"))?;
+    // PostgreSQL accepts any unambiguous beginning of a word.
+    let value = value.to_ascii_lowercase();
+    let is_on = value == "on" || value.starts_with(['t', 'y', '1']);
+    let sentence = format!("{name} is on in the cluster document, so writes fail with 25006");
+    let remedy = format!("Run `quorate config unset postgresql.{name}` unless you intend that");
+    is_on.then(|| Finding::new(AREA, "read-only", sentence).remedy(remedy))
 }
 
 /// Settings that `ALTER SYSTEM` has set. They stay on their node.

@@ -1,5 +1,6 @@
 //! Findings about the standbys' backlog of replay.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{Scene, roughly};
@@ -8,10 +9,12 @@ use crate::finding::{Finding, Severity};
 use crate::forecast::{Forecast, forecast};
 use crate::human_readable::{bytes, seconds};
 use crate::replay::{BUDGET_MS, Exemption};
+use crate::status::NodeStatus;
 
 const AREA: &str = "cluster";
 
 pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
+    all.extend(paused_members(scene).into_iter().map(paused));
     let Some((_, writer)) = scene.writer else { return };
     all.extend(slow_failover(scene));
     if writer.replay.pace.is_on() {
@@ -23,6 +26,26 @@ pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
         let backlogs = writer.replay.backlogs.iter();
         all.extend(backlogs.filter_map(|(node, it)| Some(exempt(*node, it.exemption?))));
     }
+}
+
+/// The members of the cohort whose replay is paused. They still confirm commits, but a standby begins
+/// to stream a new writer's timeline only after it has replayed the old one.
+pub(super) fn paused_members(scene: &Scene<'_>) -> BTreeSet<NodeId> {
+    let cohort = scene.view.state.authority.cohort();
+    let is_paused =
+        |status: &NodeStatus| status.server.as_ref().is_some_and(|it| it.replay.is_paused());
+    let paused =
+        scene.statuses().filter(|(node, status)| cohort.contains(node) && is_paused(status));
+    paused.map(|(node, _)| node).collect()
+}
+
+fn paused(node: NodeId) -> Finding {
+    let sentence = format!(
+        "replay is paused on {node}, so it cannot confirm the commits of a new writer, which may \
+         have to wait for it"
+    );
+    let remedy = "See `quorate alerts runbook replay-paused`";
+    Finding::new(AREA, "replay-paused", sentence).about(node).remedy(remedy)
 }
 
 fn slow_failover(scene: &Scene<'_>) -> Option<Finding> {

@@ -12,6 +12,7 @@ mod background;
 mod backups;
 mod buffers;
 mod busy_sessions;
+mod commit_level;
 mod connection;
 pub(crate) mod consumers;
 mod delayed_replay;

@@ -4,7 +4,8 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use quorate_e2e::binary::Binary;
-use quorate_e2e::{Builder, Cluster, check, limits};
+use quorate_e2e::{Builder, Cluster, check, limits, process};
+use rustix::process::Signal;
 
 use super::Day;
 use crate::common::wait_alert;
@@ -161,5 +162,22 @@ fn a_node_reports_a_split_brain_an_old_certificate_and_another_version() -> Resu
     day.cluster.wait_healthy_within(limits::REJOIN)?;
     day.run(&runbook, "systemctl restart quorate", &[])?;
     wait_alert(&day.cluster, "n1", "certificate-expiry/n3", false)?;
+    day.ends_well()
+}
+
+#[test]
+#[ignore = "long, 2 min"]
+fn the_postmaster_hangs() -> Result<()> {
+    let mut day =
+        Day::begin("open connections work, but the writer accepts no new ones", Cluster::of(3))?;
+    let mut open = day.session()?;
+    open.value("SELECT 1")?;
+    process::signal(process::postmaster(&day.cluster.node("n1")?.data_dir())?, Signal::STOP);
+    open.simple("INSERT INTO orders VALUES (1001)")?.ok()?;
+
+    let finding = day.sees(&["critical", "n1 cannot log in to its PostgreSQL"])?;
+    day.sees_headline("New connections hang on n1")?;
+    let runbook = day.runbook_of(&finding, "logins-hang")?;
+    day.run(&runbook, "systemctl restart quorate", &[])?;
     day.ends_well()
 }

@@ -11,6 +11,7 @@ mod disks;
 mod hosts;
 mod operator;
 mod regions;
+mod settings;
 mod slots;
 mod standbys;
 

@@ -126,3 +126,24 @@ fn a_standby_stops_streaming() -> Result<()> {
     day.run(&runbook, "quorate rebuild n3", &[])?;
     day.ends_well()
 }
+
+#[test]
+#[ignore = "long, 1 min"]
+fn a_new_writer_waits_for_a_paused_standby() -> Result<()> {
+    let mut day =
+        Day::begin("replay stays paused on n3, and then the writer is lost", Cluster::of(3))?;
+    day.types("quorate config set nodes.n3.promotable false")?;
+    local::pause_replay(&day.cluster.node("n3")?.socket_dir())?;
+    day.sql("INSERT INTO orders VALUES (1001)")?;
+    day.sees(&["replay is paused on n3"])?;
+    let claims = day.types("quorate explain --long")?.0;
+    ensure!(claims.contains("refuted: another node can take over"), "{claims}");
+
+    day.cluster.kill_quorate("n1")?;
+    day.go_to("n3");
+    day.sees(&["waiting until a commit quorum holds"])?;
+    let finding = day.sees(&["replay is paused on n3, so"])?;
+    let runbook = day.runbook_of(&finding, "replay-paused")?;
+    day.follow(&runbook)?;
+    day.ends_with(&["n1"])
+}

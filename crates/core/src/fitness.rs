@@ -13,13 +13,11 @@
 //! libraries can show then that the node sorts like the writer.
 //! A host that equals the writer's in all of that is fit without any check.
 
-pub mod platform;
-
-use platform::Platform;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::coordinator::ClusterView;
+use crate::platform::Platform;
 use crate::{NodeId, Term};
 
 /// The first format whose nodes check their hosts.

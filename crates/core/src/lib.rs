@@ -49,6 +49,7 @@ pub mod upstream;
 pub mod fitness;
 pub mod health;
 pub mod observed;
+pub mod platform;
 pub mod silent_server;
 pub mod slowness;
 pub mod status;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_core::fitness::platform::{self, Platform, SAMPLES};
 use quorate_core::fitness::{Collation, Defect};
+use quorate_core::platform::{self, Platform, SAMPLES};
 
 use crate::sql::{literal, missing_libraries};
 use crate::{Error, ServerOptions, environment, tool};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_core::fitness::platform::{self, Platform};
 use quorate_core::fitness::{Collation, Defect};
+use quorate_core::platform::{self, Platform};
 use tokio::time::timeout;
 use tokio_postgres::SimpleQueryRow;
 use tokio_postgres::error::SqlState;

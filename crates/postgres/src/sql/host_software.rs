@@ -1,6 +1,6 @@
 //! What a host offers to any database, so that equal hosts need no check of each one.
 
-use quorate_core::fitness::platform;
+use quorate_core::platform;
 use tokio::process::Command;
 use tokio::time::timeout;
 

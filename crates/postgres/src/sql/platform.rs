@@ -1,4 +1,4 @@
-//! The record of the [platform](quorate_core::fitness::platform) that has written the data.
+//! The record of the [platform](quorate_core::platform) that has written the data.
 //!
 //! It stands in settings of role `quorate`, which every database can read and no publication carries.
 //! `pg_dumpall` copies those to servers that build their own indexes. So each value begins with the
@@ -6,7 +6,7 @@
 
 use std::fmt::Write as _;
 
-use quorate_core::fitness::platform::{Platform, SAMPLES};
+use quorate_core::platform::{Platform, SAMPLES};
 
 use super::host_needs::LOCK_WAIT;
 use super::{Admin, literal};

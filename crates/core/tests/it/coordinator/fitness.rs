@@ -2,8 +2,8 @@
 
 use quorate_core::admission::{Admission, admit};
 use quorate_core::candidates::{candidates, checking_successor};
-use quorate_core::fitness::platform::Platform;
 use quorate_core::fitness::{Collation, Defect, Unchecked, answers_alike, why_unfit};
+use quorate_core::platform::Platform;
 
 use super::*;
 

@@ -132,7 +132,6 @@ fn a_standby_stops_streaming() -> Result<()> {
 fn a_new_writer_waits_for_a_paused_standby() -> Result<()> {
     let mut day =
         Day::begin("replay stays paused on n3, and then the writer is lost", Cluster::of(3))?;
-    day.types("quorate config set nodes.n3.promotable false")?;
     local::pause_replay(&day.cluster.node("n3")?.socket_dir())?;
     day.sql("INSERT INTO orders VALUES (1001)")?;
     day.sees(&["replay is paused on n3"])?;

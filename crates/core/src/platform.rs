@@ -5,7 +5,7 @@
 //! the data. From there on they count as collations: the recorded value is the catalog's version.
 //! Nodes of older releases can therefore read them in heartbeats and in the baseline.
 
-use super::Collation;
+use crate::fitness::Collation;
 
 /// The provider of a [`Collation`] that stands for a [`Platform`].
 const PROVIDER: &str = "platform";

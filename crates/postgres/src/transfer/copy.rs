@@ -59,8 +59,8 @@ impl Transfers {
         };
         let moved = match self.work(Some(Arc::clone(&turn)), progress, work).await {
             // The next attempt needs only later WAL.
-            Err(Error::Doubt(gap @ Doubt::WritersGap(_))) => {
-                Err(Error::io("complete", &staging.path())(std::io::Error::other(gap)))
+            Err(Error::Doubt(doubt @ (Doubt::WritersGap(_) | Doubt::Record(..)))) => {
+                Err(Error::io("complete", &staging.path())(std::io::Error::other(doubt)))
             }
             done => done,
         }?;
@@ -135,6 +135,7 @@ fn fill(worker: &Worker, source: &Source, into: &Path, rate: Option<u64>) -> Res
     let local = Local { edited: (into, &own), former: Some(worker.data()) };
     fetch.files(plan.fetch, (&local, rate), &mut target)?;
     let moved = fetch.finish(&mut target)?;
+    fetch.wal.doubt.take().map_or(Ok(()), Err)?;
     target.open_with(control.opening_at(timeline, moved.end), moved.end)?;
     worker.report(Step::Waiting("flushing the copy"))?;
     target.flush()?;

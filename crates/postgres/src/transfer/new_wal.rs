@@ -23,7 +23,7 @@ pub(super) struct NewWal {
     pub(super) verified: Lsn,
     /// The relations that it creates.
     pub(super) created: BTreeSet<Relation>,
-    /// The first record that a patch cannot replay.
+    /// The first record that a patch or a copy cannot replay.
     pub(super) doubt: Option<Doubt>,
 }
 

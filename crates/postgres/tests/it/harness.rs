@@ -146,11 +146,19 @@ impl Node {
 
     /// Runs statements as the superuser. Returns the first column of the first row.
     pub(crate) async fn sql(&self, sql: &str) -> String {
-        self.try_sql(sql).await.unwrap()
+        self.sql_in("postgres", sql).await
+    }
+
+    pub(crate) async fn sql_in(&self, database: &str, sql: &str) -> String {
+        self.try_sql_in(database, sql).await.unwrap()
     }
 
     pub(crate) async fn try_sql(&self, sql: &str) -> Result<String, tokio_postgres::Error> {
-        let client = self.client().await?;
+        self.try_sql_in("postgres", sql).await
+    }
+
+    async fn try_sql_in(&self, database: &str, sql: &str) -> Result<String, tokio_postgres::Error> {
+        let client = self.client_of(database).await?;
         let messages = client.simple_query(sql).await?;
         let row = messages.into_iter().find_map(|m| match m {
             tokio_postgres::SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
@@ -160,11 +168,18 @@ impl Node {
     }
 
     pub(crate) async fn client(&self) -> Result<tokio_postgres::Client, tokio_postgres::Error> {
+        self.client_of("postgres").await
+    }
+
+    async fn client_of(
+        &self,
+        database: &str,
+    ) -> Result<tokio_postgres::Client, tokio_postgres::Error> {
         let (client, connection) = tokio_postgres::Config::new()
             .host_path(&self.options.run_dir)
             .user("postgres")
             .password(PASSWORD)
-            .dbname("postgres")
+            .dbname(database)
             .connect(tokio_postgres::NoTls)
             .await?;
         tokio::spawn(connection);

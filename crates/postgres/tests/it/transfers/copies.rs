@@ -96,3 +96,53 @@ async fn a_file_that_sql_cannot_read_leaves_the_copy_to_pg_basebackup() {
         .await
         .unwrap();
 }
+
+/// Runs these statements on the writer once a copy has listed the files, and returns the copy's error.
+async fn copy_during(node: &Host, writer: &Host, statements: &[(&str, &str)]) -> Error {
+    let (begun, mut has_begun) = tokio::sync::watch::channel(false);
+    let mut transfers = node.transfers.clone();
+    let (done, is_done) = std::sync::mpsc::channel::<()>();
+    let is_done = std::sync::Mutex::new(is_done);
+    transfers.sabotage = Arc::new(move |what| {
+        if what == "answer" {
+            begun.send_replace(true);
+            let _ = is_done.lock().unwrap().recv();
+        }
+        false
+    });
+    let change = async {
+        has_begun.wait_for(|it| *it).await.unwrap();
+        for (database, sql) in statements {
+            writer.sql_in(database, sql).await;
+        }
+        drop(done);
+    };
+    let settings = settings("16MB");
+    let copy = transfers.copy((&writer.options.run_dir, None), &settings, drop);
+    tokio::join!(copy, change).0.expect_err("the copy has ignored the doubt")
+}
+
+#[tokio::test]
+async fn a_copy_begins_another_attempt_after_a_record_that_a_patch_would_doubt() {
+    let root = memory();
+    let (a, b) = (Host::writer(root.path(), "16MB").await, Host::empty(root.path(), "b"));
+    a.add_tablespace(root.path()).await;
+    a.sql("CREATE DATABASE model").await;
+    a.sql_in("model", "CREATE TABLE prices AS SELECT generate_series(1, 5000)").await;
+    let clone = [
+        ("postgres", "CREATE DATABASE tenant TEMPLATE model STRATEGY FILE_COPY"),
+        ("model", "TRUNCATE prices"),
+    ];
+    let moved = [("postgres", "ALTER DATABASE tenant SET TABLESPACE space")];
+    for statements in [&clone[..], &moved] {
+        let error = copy_during(&b, &a, statements).await;
+        // After a doubt, `pg_basebackup` would make the copy, with the same fault.
+        let Error::Io { source, .. } = &error else { panic!("{error}") };
+        assert!(source.to_string().ends_with("copies a database's files"), "{source}");
+        assert!(!b.options.data_dir.exists());
+    }
+    copy(&b, &a, u64::MAX).await.unwrap();
+    b.start().await;
+    assert_eq!(b.sql_in("tenant", "SELECT count(*) FROM prices").await, "5000");
+    assert_eq!(b.sql_in("model", "SELECT count(*) FROM prices").await, "0");
+}

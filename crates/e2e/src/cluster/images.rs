@@ -1,6 +1,7 @@
-//! Real file systems on loop devices. Such a disk can lose its power, and with it all that was not
-//! flushed, or it can die while its host keeps running.
+//! Real file systems on loop devices. Such a disk can lose its power, and with it any pages that were
+//! not flushed, or it can die while its host keeps running.
 
+use std::hash::{BuildHasher, RandomState};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::Ordering;
@@ -8,7 +9,7 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 
-use super::{Cluster, Node};
+use super::{Cluster, Node, write_back};
 use crate::limits;
 use crate::process::run;
 
@@ -87,9 +88,11 @@ impl Node {
         image(&self.dir).exists()
     }
 
-    /// Discards all that the disk has not flushed. The node's processes must not run meanwhile.
+    /// Discards a random part of what the disk has not flushed. The node's processes must not run meanwhile.
     pub(super) fn cut_disk_power(&self) {
         if self.has_image() {
+            let (hasher, mut draws) = (RandomState::new(), 0_u64..);
+            write_back::some_pages(&self.dir, &mut |end| hasher.hash_one(draws.next()) % end);
             // A dead disk rejects this, and has lost the same.
             let _ = shut_down(&self.dir);
         }

@@ -29,6 +29,7 @@ mod readiness;
 mod speed;
 mod starvation;
 mod template;
+mod write_back;
 
 pub use build::{Builder, free_port};
 pub use images::FileSystem;

@@ -10,6 +10,8 @@ use quorate_postgres::Settings;
 use quorate_postgres::transfer::Transfers;
 use tempfile::TempDir;
 
+use super::load::Random;
+use super::write_back;
 use crate::harness::{self, Node, SOON, node_without_data, open_to_all};
 
 pub(super) fn memory() -> TempDir {
@@ -124,8 +126,10 @@ impl Disk {
         disk
     }
 
-    /// Discards all that is not flushed. Each access fails from now on.
-    pub(super) fn cut_power(&self) {
+    /// Discards a random part of what is not flushed. Each access fails from now on.
+    pub(super) fn cut_power(&self, seed: u64) {
+        let mut random = Random(seed);
+        write_back::some_pages(&self.0, &mut |end| random.below(end));
         // The patch's thread has given up its effective ID, but its real one is still root.
         let mut command = Command::new("setpriv");
         run(command.args(["--euid=0", "xfs_io", "-x", "-c", "shutdown"]).arg(&self.0));

@@ -6,6 +6,8 @@ mod doubts;
 mod host;
 mod load;
 mod round;
+#[path = "../../../../e2e/src/cluster/write_back.rs"]
+mod write_back;
 
 use round::Round;
 
@@ -64,6 +66,31 @@ async fn needed(rule: &'static str, loses_power: bool) {
 async fn each_rule_is_needed() {
     for rule in ["bookmark", "pages", "checkpoint", "sizes", "other files", "wal", "end"] {
         needed(rule, false).await;
+    }
+}
+
+#[test]
+#[ignore = "xfs"]
+fn a_power_cut_keeps_pages_after_lost_ones() {
+    use std::os::unix::fs::FileExt;
+    const PAGES: u64 = 512;
+    let root = host::memory();
+    for mkfs in ["mkfs.ext4", "mkfs.xfs"] {
+        let disk = host::Disk::mount_at(root.path().join(mkfs.replace('.', "-")), mkfs);
+        let dir = root.path().join(mkfs.replace('.', "-")).join("data");
+        std::fs::create_dir(&dir).unwrap();
+        let file = std::fs::File::create(dir.join("segment")).unwrap();
+        let fill =
+            |byte| (0..PAGES).for_each(|at| file.write_all_at(&[byte; 4096], at * 4096).unwrap());
+        fill(0);
+        rustix::fs::syncfs(&file).unwrap();
+        fill(1);
+        drop(file);
+        disk.cut_power(1);
+        disk.restore_power();
+        let left = std::fs::read(dir.join("segment")).unwrap();
+        let holes = left.windows(2).filter(|pair| *pair == [0, 1]).count();
+        assert!(holes > 1, "{mkfs}: {holes} holes");
     }
 }
 

@@ -142,7 +142,7 @@ impl Round {
         transfers.sabotage = Arc::new(move |what| {
             let is_due = ["step", "answer"].contains(&what)
                 && count.fetch_add(1, Ordering::Relaxed) == steps;
-            cut.iter().filter(|_| is_due).for_each(|disk| disk.cut_power());
+            cut.iter().filter(|_| is_due).for_each(|disk| disk.cut_power(self.seed));
             is_due || what == self.without || what == "syncfs" && self.every(5, 3)
         });
         let before = fs::read(data.join("global/pg_control")).unwrap();
@@ -166,7 +166,7 @@ impl Round {
         }
         moved.expect("no patch");
         if let Some(disk) = disk {
-            disk.cut_power();
+            disk.cut_power(!self.seed);
             disk.restore_power();
         }
         assert_eq!(victim.transfers.fork(socket).await.unwrap(), None);

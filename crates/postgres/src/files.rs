@@ -85,6 +85,11 @@ pub(crate) fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).custom_flags(nofollow).open(path)
 }
 
+/// Opens an existing file that is not a link, to write to it.
+pub(crate) fn open_to_write(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(path)
+}
+
 /// Opens a file to write to; a new one is given to `owner`. `flags` are those of `open(2)`.
 pub(crate) fn open_or_make(
     path: &Path,

@@ -63,6 +63,7 @@ mod segment_beginning;
 mod segment_reader;
 mod skipped_timelines;
 mod sql;
+mod stale_wal;
 mod tail;
 
 mod activity;
@@ -140,6 +141,7 @@ pub use sql::{
     statement_as_hex,
 };
 pub use staged_wal::StagedWal;
+pub use stale_wal::{StaleWal, StreamRequest, clear_stale_wal};
 pub use tablespaces::{base as tablespace_location, has_tablespaces};
 pub use tail::{Tail, TailWriter, absorb_tail, stopped_tail};
 pub use target::Target;

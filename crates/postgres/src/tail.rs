@@ -3,19 +3,18 @@
 //! It lies in `pg_wal`, so it is on the disk of the WAL, and a new copy of the data has none.
 //! PostgreSQL ignores it.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 
 use quorate_core::limits::{TAIL_BYTES, UNCHECKED_WAL_MAX, WAL_PAGE_BYTES};
 use quorate_core::overlap::TailSpan;
 use quorate_core::{Lsn, Report, Term, TimelineId};
 use quorate_wal::tail::{self, Frame};
-use rustix::fs::OFlags;
 
-use crate::files::{make, open, remove, sync_dir};
+use crate::files::{make, open, open_to_write, remove, sync_dir};
 use crate::{Error, ServerOptions, controldata, timelines};
 
 /// The file's name.
@@ -23,10 +22,6 @@ pub(crate) const NAME: &str = "quorate-tail";
 
 fn path(options: &ServerOptions) -> PathBuf {
     options.data_dir.join("pg_wal").join(NAME)
-}
-
-fn open_to_write(path: &Path) -> io::Result<File> {
-    OpenOptions::new().write(true).custom_flags(OFlags::NOFOLLOW.bits().cast_signed()).open(path)
 }
 
 /// Stores the frames of one connection.

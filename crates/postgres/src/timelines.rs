@@ -354,15 +354,28 @@ pub fn keep(
     (files_max, copies_max): (usize, usize),
     segment_bytes: u64,
 ) -> Result<(), Error> {
+    let names = written(&wal_dir(&options.data_dir), from, segment_bytes)?;
+    save(options, names.iter().take(files_max), into, copies_max)
+}
+
+/// The same for the segments with these names. The copies are durable when this returns.
+pub(crate) fn save<'a>(
+    options: &ServerOptions,
+    names: impl Iterator<Item = &'a String>,
+    into: &Path,
+    copies_max: usize,
+) -> Result<(), Error> {
     let (dir, owner) = (wal_dir(&options.data_dir), options.run_as.as_ref());
     let home = private_dir(into.parent().unwrap_or(into), owner)?;
     let copy = private_dir(&home.join(into.file_name().unwrap_or_default()), owner)?;
-    for name in written(&dir, from, segment_bytes)?.into_iter().take(files_max) {
-        let path = dir.join(&name);
+    for name in names {
+        let path = dir.join(name);
         let mut log = open(&path).map_err(Error::io("read", &path))?;
         make(&copy.join(name), owner, |file| std::io::copy(&mut log, file).map(drop))?;
     }
-    sync_dir(&copy.join(""))?;
+    for made in [copy.join(""), home.join(""), home.join("..")] {
+        sync_dir(&made)?;
+    }
     let list = fs::read_dir(home.join("")).map_err(Error::io("read", into))?;
     let mut copies: Vec<_> = list.flatten().collect();
     copies.sort_by_key(|copy| copy.metadata().and_then(|m| m.modified()).ok());

@@ -56,6 +56,12 @@ impl WalScan {
         Ok(())
     }
 
+    /// Where reading has stopped: at the invalid page or record, or at the end of the files. The valid
+    /// pages of an unfinished record lie before that.
+    pub fn stop(&self) -> Lsn {
+        self.invalid.map_or(self.reader.position(), |invalid| invalid.at)
+    }
+
     /// The next bytes from `at` on, from the file that a server would replay. Empty without one.
     fn chunk(&self, at: Lsn, limit: Lsn) -> Result<Vec<u8>, Error> {
         let size = self.segment_bytes;

@@ -29,6 +29,7 @@ mod reader;
 pub mod sample;
 mod search;
 mod slot_state;
+pub mod stale;
 pub mod tail;
 mod time;
 

@@ -12,6 +12,7 @@ mod prepared;
 mod processes;
 mod recovery;
 mod returns;
+mod stale_wal;
 #[cfg(feature = "sabotage")]
 mod transfers;
 mod trial;

@@ -37,6 +37,7 @@ mod recovery_progress;
 pub mod rehearsal;
 mod settings;
 pub mod spare;
+mod stale_wal;
 pub mod stopped;
 mod tail;
 mod tail_replay;
@@ -185,6 +186,12 @@ impl Database {
         self.admitted.store(term.0, Ordering::SeqCst);
     }
 
+    /// Takes that back, because the server may have replayed other WAL.
+    pub(crate) fn revoke_admission(&self) {
+        self.ceiling.forget();
+        self.admitted.store(0, Ordering::SeqCst);
+    }
+
     /// Whether reads see only the history of this term's writer.
     pub fn is_admitted(&self, term: Term) -> bool {
         self.admitted.load(Ordering::SeqCst) == term.0
@@ -265,6 +272,7 @@ impl Database {
         // The start hides that a primary made the last checkpoint. `keep_bookmarks` reports failures.
         let _ = self.transfers.bookmark(None).await;
         self.ceiling.forget();
+        self.wal.forget_clearing().await;
         self.server.start().await?;
         drop(retired);
         self.admin.wait_ready(&self.server.status(), START_WAIT).await?;

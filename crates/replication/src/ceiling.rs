@@ -26,6 +26,13 @@ impl Ceiling {
         *self.lock()
     }
 
+    /// Whether the server has replayed WAL that it neither had at its admission in this term, nor got
+    /// from the stream. The end of a segment does not count: a switch reaches it before its padding.
+    pub fn is_exceeded(&self, term: Term, replayed: Lsn, segment_bytes: u64) -> bool {
+        let is_beyond = self.lock().is_some_and(|(of, end)| of == term && replayed > end);
+        is_beyond && !replayed.0.is_multiple_of(segment_bytes)
+    }
+
     /// The end of the WAL that came last from the stream, and the term in which it came.
     pub fn received(&self) -> Option<(Term, Lsn)> {
         *self.received.lock().unwrap_or_else(PoisonError::into_inner)
@@ -89,6 +96,16 @@ mod tests {
     use quorate_wire::frame::put;
 
     use super::*;
+
+    #[test]
+    fn only_replay_beyond_the_wal_of_this_term_exceeds_it() {
+        let ceiling = Ceiling::default();
+        let exceeds = |term, replayed| ceiling.is_exceeded(Term(term), Lsn(replayed), 1024);
+        assert!(!exceeds(2, 908), "no writer has admitted the server");
+        ceiling.admit(Term(2), Lsn(900));
+        assert_eq!([900, 908, 1024].map(|replayed| exceeds(2, replayed)), [false, true, false]);
+        assert!(!exceeds(3, 908), "the winner of the next term replays its tail");
+    }
 
     #[test]
     fn wal_counts_before_its_first_byte_passes() {

@@ -17,12 +17,20 @@ pub struct WalFiles {
     pub(super) cluster: watch::Receiver<Arc<State>>,
     /// Locked while the tail is written or read.
     pub(super) tail_turn: Arc<tokio::sync::Mutex<()>>,
+    /// Whether stale WAL was cleared since the server's start. Locked while that is done.
+    pub(super) is_cleared: Arc<tokio::sync::Mutex<bool>>,
     segment_bytes: OnceLock<u64>,
 }
 
 impl WalFiles {
     pub(super) fn new(options: Arc<ServerOptions>, cluster: watch::Receiver<Arc<State>>) -> Self {
-        Self { options, cluster, tail_turn: Arc::default(), segment_bytes: OnceLock::new() }
+        Self {
+            options,
+            cluster,
+            tail_turn: Arc::default(),
+            is_cleared: Arc::default(),
+            segment_bytes: OnceLock::new(),
+        }
     }
 
     /// Remembers the size of the segments at the server's first start.

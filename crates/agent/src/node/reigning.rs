@@ -37,6 +37,11 @@ impl Lineage {
         self.forks.iter().map(|(timeline, _)| *timeline).chain([self.timeline]).collect()
     }
 
+    /// Where the timeline begins.
+    pub fn start(&self) -> Lsn {
+        self.forks.last().map_or(Lsn(0), |(_, fork)| *fork)
+    }
+
     /// Whether a standby whose WAL ends here may attach.
     ///
     /// # Errors

@@ -159,6 +159,9 @@ async fn run(
     plan: Plan,
     fork: Option<Lsn>,
 ) -> Outcome {
+    if plan.job() != Job::Stop {
+        database.wal.await_clearing().await;
+    }
     match plan.job() {
         Job::Start | Job::Rewind => {
             if let Err(outcome) = settle(handles, database).await {

@@ -129,6 +129,9 @@ impl Memory {
 
     /// Acts on a report of the WAL stream.
     pub(super) fn take_feed(&mut self, node: &Node, news: FeedNews) {
+        if let FeedNews::Ahead { .. } = news {
+            self.give_up_data(node);
+        }
         if !self.stream.take(news) {
             return;
         }
@@ -140,6 +143,19 @@ impl Memory {
         if self.directory.data.needs_log() {
             self.jobs.cancel();
         }
+    }
+
+    /// Keeps the node from reads and elections until a copy has replaced its data, also in later terms
+    /// and after a restart. Its position would outrank those of sound standbys (R31).
+    fn give_up_data(&mut self, node: &Node) {
+        let Some(database) = &node.parts.database else { return };
+        database.revoke_admission();
+        if let Err(error) = database.directory.spoil() {
+            tracing::error!(%error, "cannot mark the data directory as unusable");
+        }
+        self.jobs.cancel();
+        self.terms.report = None;
+        self.directory.data = Data::Spoilt;
     }
 
     fn job_done(&mut self, node: &Node, job: Job, outcome: Outcome) {

@@ -72,6 +72,7 @@ impl Stream {
             database: Arc::clone(database),
             news: self.feed_news.clone(),
             timelines: Mutex::default(),
+            accepted: Mutex::default(),
             dialled: Mutex::new(std::mem::take(&mut self.dialled).remove(&from)),
         };
         database.relays.feed.set_target(Some(hooks.feed_target(target, is_source)));
@@ -94,6 +95,27 @@ impl Stream {
         self.feed = Feed::Closed;
     }
 
+    /// Opens the stream anew if the server has replayed WAL that did not come from it. That proves
+    /// nothing, but reads wait until the sender has checked the new position (R31).
+    pub(super) fn recheck(&self, node: &Node, state: &State) {
+        let (Some(database), Feed::Open { term, .. }) = (&node.parts.database, self.feed) else {
+            return;
+        };
+        // A follower also replays WAL from an archive.
+        if !state.lead.leads() {
+            return;
+        }
+        let facts = database.probes.facts();
+        let replayed = facts.borrow().probe.as_ref().and_then(|probe| {
+            probe.replayed.filter(|at| database.ceiling.is_exceeded(term, *at, probe.segment_bytes))
+        });
+        if let Some(replayed) = replayed {
+            tracing::info!(%replayed, "replay has passed the stream: asking the sender again");
+            database.revoke_admission();
+            database.relays.feed.renew();
+        }
+    }
+
     /// Takes a report of the stream. Returns whether the node must stop asking for WAL.
     pub(super) fn take(&mut self, news: FeedNews) -> bool {
         match news {
@@ -103,6 +125,16 @@ impl Stream {
                     self.feed = Feed::Diverged { term };
                     return true;
                 }
+            }
+            FeedNews::Ahead { term, fork } => {
+                tracing::warn!(
+                    %term,
+                    "this node has replayed more WAL than the writer has written: it copies the \
+                     data directory (rule R31)"
+                );
+                self.fork = Some(fork);
+                self.feed = Feed::Differs { term };
+                return true;
             }
             FeedNews::LogGone { term } => {
                 if matches!(self.feed, Feed::Open { term: t, .. } if t == term) {

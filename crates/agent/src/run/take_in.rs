@@ -33,6 +33,7 @@ pub(super) fn take_in(handles: &Handles, memory: &mut Memory, state: &State) {
     let writer = other_writer(node, state);
     memory.writer_waits = intake::writer_waits(writer.as_ref(), memory.writer_waits, clock::now());
     memory.directory.start_with_log(node, authority, &mut memory.jobs, writer.is_some());
+    memory.stream.recheck(node, state);
     identify(handles, memory, state);
 }
 

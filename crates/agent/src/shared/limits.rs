@@ -116,6 +116,9 @@ pub const CALM_POLL: Duration = Duration::from_millis(4);
 pub const CALM_LOOKS: u32 = 3;
 /// How long a switchover waits, with clients held, for running statements to end.
 pub const QUIET_WAIT: Duration = Duration::from_millis(250);
+/// How long a writer waits for its own WAL position when a standby connects (R31). It then admits the
+/// standby unchecked, because commits may wait for it.
+pub const AHEAD_PROBE_WAIT: Duration = Duration::from_millis(500);
 /// Bytes of diverged WAL that are saved before a rewind or a clone.
 pub const KEPT_TAIL_BYTES_MAX: u64 = 1 << 30;
 /// How many such copies of diverged WAL a node keeps.

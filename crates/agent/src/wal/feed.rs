@@ -9,13 +9,15 @@ use quorate_core::gateway::SynchronousCommit;
 use quorate_core::report::Report;
 use quorate_core::{Lsn, NodeId, Term, TimelineId};
 use quorate_link::{Kind, LinkStream, Links, frame};
+use quorate_postgres::StreamRequest;
 use quorate_replication::{BoxFuture, BoxStream, Ceiling, Target};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use crate::database::{Database, Seam};
 
-use crate::shared::limits::HELLO_BYTES_MAX;
+use crate::shared::causes::describe;
+use crate::shared::limits::{HELLO_BYTES_MAX, JOB_RETRY};
 use crate::wal::dial_ahead::Dialled;
 
 /// The first message on a WAL tunnel: what the calling node wants.
@@ -69,6 +71,10 @@ pub enum Answer {
         /// A rewind cannot repair other bytes there (R28).
         #[serde(default, skip_serializing_if = "Option::is_none")]
         seam: Option<Seam>,
+        /// The caller has more WAL of the writer's timeline than the writer has written (R31). No
+        /// history shows where it diverged, so it must copy. `fork` is where that timeline begins.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        ahead: bool,
     },
     /// The WAL that the caller needs next is no longer kept: copy the database.
     LogGone,
@@ -88,6 +94,8 @@ impl Answer {
 pub enum FeedNews {
     /// The writer of this term rejected this node's timeline history.
     Diverged { term: Term, fork: Lsn },
+    /// The local server has replayed more than the writer of this term has written.
+    Ahead { term: Term, fork: Lsn },
     /// The writer of this term no longer has the WAL that this node needs.
     LogGone { term: Term },
     /// The local WAL has other bytes than that of this term's writer, before `end`.
@@ -116,6 +124,8 @@ pub struct Follow {
     pub news: mpsc::Sender<FeedNews>,
     /// The writer's timelines, from its last answer.
     pub timelines: Mutex<Vec<TimelineId>>,
+    /// The end of the local WAL that the sender has accepted last.
+    pub accepted: Mutex<Lsn>,
     /// A stream to `from` for the first attempt.
     pub dialled: Mutex<Option<Dialled>>,
 }
@@ -171,6 +181,16 @@ impl Target for Follow {
     fn asked(&self, timeline: TimelineId, from: Lsn) -> BoxFuture<'_, io::Result<()>> {
         self.report_unknown(timeline);
         Box::pin(async move {
+            let accepted = *self.accepted.lock().unwrap_or_else(PoisonError::into_inner);
+            let request = StreamRequest { timeline, from, accepted };
+            if let Err(error) = self.database.wal.clear_stale(request).await {
+                tracing::warn!(
+                    error = describe(&error),
+                    "cannot clear stale WAL, so this node does not stream (rule R30)"
+                );
+                tokio::time::sleep(JOB_RETRY).await;
+                return Err(io::Error::other(error));
+            }
             let begun = self.database.wal.begin_timeline(timeline, from).await;
             begun.map_err(|error| {
                 tracing::warn!(%error, %timeline, "cannot begin a new timeline's WAL segment");
@@ -211,11 +231,16 @@ impl Follow {
         match answer {
             Answer::Welcome { timelines, .. } => {
                 *self.timelines.lock().unwrap_or_else(PoisonError::into_inner) = timelines;
+                *self.accepted.lock().unwrap_or_else(PoisonError::into_inner) = own.lsn;
                 if !incomplete {
                     self.database.admit(self.term, own.lsn);
                 }
                 self.database.directory.discard_unlogged().await;
                 Ok(())
+            }
+            Answer::Diverged { fork, ahead: true, .. } => {
+                let _ = self.news.send(FeedNews::Ahead { term: self.term, fork }).await;
+                Err(io::Error::other("this node has more WAL than the writer has written"))
             }
             Answer::Diverged { fork, .. } => {
                 let _ = self.news.send(FeedNews::Diverged { term: self.term, fork }).await;

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::database::{Database, Seam};
 use crate::node::{Lineage, Node, Reigning};
-use crate::shared::limits::{CASCADE_LOOK, HELLO_BYTES_MAX, HELLO_WAIT};
+use crate::shared::limits::{AHEAD_PROBE_WAIT, CASCADE_LOOK, HELLO_BYTES_MAX, HELLO_WAIT};
 use crate::wal;
 use crate::wal::feed::{Answer, Hello};
 
@@ -198,6 +198,15 @@ pub(crate) async fn judge(
     match end {
         None => (Answer::welcome(Vec::new()), Some((reign, Lsn(0)))),
         Some(end) => match reign.lineage.admits(end) {
+            Ok(()) if is_ahead(node, &reign.lineage, end).await => {
+                tracing::warn!(
+                    %peer, end = %end.lsn,
+                    "rejected a standby that has more WAL than this writer has written, and must \
+                     copy the data directory (rule R31)"
+                );
+                let fork = reign.lineage.start();
+                (Answer::Diverged { fork, seam: None, ahead: true }, None)
+            }
             Ok(()) => {
                 let from = needs.map_or(end.lsn, |needs| needs.min(end.lsn));
                 let Lineage { timeline, forks, .. } = &reign.lineage;
@@ -217,8 +226,27 @@ pub(crate) async fn judge(
                     %peer, end = %end.lsn, %fork,
                     "rejected a diverged standby, which must rewind first"
                 );
-                (Answer::Diverged { fork, seam: seam(fork).await }, None)
+                (Answer::Diverged { fork, seam: seam(fork).await, ahead: false }, None)
             }
         },
     }
+}
+
+/// Whether the caller has more WAL than this writer has written (R31).
+///
+/// The caller read its position before it called, and the probe that decides begins after the call.
+/// A timeline's WAL only grows, so no delay and no clock can make a sound standby seem ahead.
+async fn is_ahead(node: &Node, lineage: &Lineage, end: &Report) -> bool {
+    #[cfg(feature = "sabotage")]
+    if crate::shared::sabotage::is("lineage") {
+        return false;
+    }
+    // The standbys that a new writer waits for need no probe.
+    let Some(database) = node.parts.database.as_ref().filter(|_| end.lsn > lineage.start()) else {
+        return false;
+    };
+    let Ok(Ok(probe)) = timeout(AHEAD_PROBE_WAIT, database.admin.probe()).await else {
+        return false;
+    };
+    probe.timeline == Some(lineage.timeline) && probe.inserted.is_some_and(|own| end.lsn > own)
 }

@@ -1,11 +1,13 @@
 //! The overlapped flush: commits that only tails hold, and torn early WAL.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use quorate_e2e::binary::Binary;
 use quorate_e2e::flushes::Flushes;
-use quorate_e2e::process::signal_all;
+use quorate_e2e::process::{self, signal_all};
 use quorate_e2e::wire::{Session, framed, text};
 use quorate_e2e::{Builder, Cluster, Scenario, check, limits, local, postgres};
 use rustix::process::{Pid, Signal};
@@ -18,6 +20,8 @@ const OFF: &str = "overlap_flush = false";
 pub(crate) const LINKED: &str = "a standby stores commits while this writer flushes them";
 const DIFFERS: &str = "early WAL differs from the flushed WAL";
 const REPLAYED: &str = "replayed the WAL that only the tail had";
+const NEVER_COMMITTED: &str = "SELECT count(*) FROM t WHERE id < 0";
+const CLEARED: &str = "cleared stale WAL";
 const ROWS: usize = 30;
 /// Five bytes that CRC-32C cannot tell from zeros. The switch `tear` sends zeros in their place.
 const UNNOTICED: &str = "f176ec0501";
@@ -154,6 +158,176 @@ fn a_tail_whose_flush_fails_confirms_nothing() -> Result<()> {
     signal_all(&walreceivers, Signal::CONT);
     it.session.answer()?.ok()?;
     check::copies_equal(&it.cluster)
+}
+
+/// The writer loses its power within a flush of which the tails have only the beginning. An early
+/// page never reaches its disk, and the later ones do. Returns the next writer.
+fn lose_an_early_page(it: &mut Overlapped, flushes: &Flushes) -> Result<String> {
+    const PAGE: u64 = 8192;
+    const PLACE: &str = "SELECT file_name || ' ' || file_offset \
+                         FROM pg_walfile_name_offset(pg_current_wal_flush_lsn())";
+    const UNFLUSHED: &str = "INSERT INTO t SELECT -g, repeat('unflushed ', 100)::bytea \
+                             FROM generate_series(1, 560) AS g";
+    let data = it.cluster.node(&it.writer)?.data_dir().canonicalize()?;
+    // It would flush a part of the transaction.
+    let mut walwriter = process::below(&data);
+    walwriter.retain(|pid| process::title(*pid).contains("walwriter"));
+    signal_all(&walwriter, Signal::STOP);
+    flushes.fail(&data.join("pg_wal/0").to_string_lossy(), limits::REJOIN)?;
+    it.session.send_bytes(&framed(b'Q', &text(UNFLUSHED)))?;
+    it.wait_for_tails(&"unflushed ".repeat(100))?;
+    let place = it.ask(&it.writer, PLACE)?;
+    let (name, flushed) = place.split_once(' ').context("no position")?;
+    let hole = (flushed.parse::<u64>()? / PAGE + 2) * PAGE;
+    // Both standbys must get all that is sent early.
+    std::thread::sleep(Duration::from_millis(500));
+    it.cluster.host_gone(&it.writer)?;
+    flushes.repair()?;
+    let segment = File::options().write(true).open(data.join("pg_wal").join(name))?;
+    segment.write_all_at(&[0; PAGE as usize / 2], hole)?;
+    let new = it.cluster.wait_other_writer(&it.writer)?;
+    ensure!(it.ask(&new, NEVER_COMMITTED)? == "0", "the tails had the whole transaction");
+    Ok(new)
+}
+
+#[test]
+fn a_former_writer_replays_no_stale_wal_behind_a_lost_page() -> Result<()> {
+    let _scenario = Scenario::new("a power cut loses an early page of the writer's last flush");
+    let flushes = Flushes::wrap(&postgres::bin_dir()?)?;
+    let mut it = Overlapped::start(with_flushes(&flushes))?;
+    let new = lose_an_early_page(&mut it, &flushes)?;
+    it.cluster.restart(&it.writer)?;
+    it.cluster.wait_healthy()?;
+    let mut session = Session::open(it.cluster.node(&new)?.gateway(), it.cluster.login())?;
+    session.simple(&insert(1, ""))?.ok()?;
+    check::copies_equal(&it.cluster)?;
+    ensure!(it.ask(&it.writer, NEVER_COMMITTED)? == "0" && it.rows_on(&it.writer)? == 1);
+    let old = it.cluster.node(&it.writer)?;
+    ensure!(old.log().contains(CLEARED), "nothing followed the lost page");
+    ensure!(old.dir().join("pg/stale-wal").read_dir()?.count() == 1, "it was not saved");
+    let ahead = it.cluster.nodes().iter().find(|node| node.log().contains("rule R31"));
+    ensure!(ahead.is_none(), "a node was ahead of the writer");
+    it.cluster.check_logs()
+}
+
+#[test]
+fn a_standby_clears_stale_wal_after_each_start_and_not_for_each_stream() -> Result<()> {
+    const PLACE: &str = "SELECT pg_walfile_name(at) || ' ' || (at - '0/0') \
+                             FROM pg_current_wal_flush_lsn() AS at";
+    let _scenario = Scenario::new("a standby has a page of WAL after its end, and restarts");
+    let mut it = Overlapped::start(Cluster::of(3))?;
+    let standby = it.cluster.others(&it.writer).remove(0);
+    let place = it.ask(&it.writer, PLACE)?;
+    let (name, end) = place.split_once(' ').context("no position")?;
+    let path = it.cluster.node(&standby)?.data_dir().join("pg_wal").join(name);
+    let segment = File::options().write(true).open(path)?;
+    let size = segment.metadata()?.len();
+    let last_page = end.parse::<u64>()?.next_multiple_of(size) - 8192;
+    segment.write_all_at(&last_page.to_ne_bytes(), last_page % size + 8)?;
+    process::signal(it.cluster.walreceiver(&standby)?, Signal::TERM);
+    it.insert(1, "")?;
+    check::copies_equal(&it.cluster)?;
+    ensure!(!it.cluster.node(&standby)?.log().contains(CLEARED), "a running server was cleared");
+    it.cluster.kill_backend(&standby, 0)?;
+    it.wait_logged(&standby, CLEARED)?;
+    it.insert(2, "")?;
+    check::copies_equal(&it.cluster)
+}
+
+#[test]
+fn a_sound_standby_never_seems_ahead_of_its_writer() -> Result<()> {
+    const RECONNECTIONS: usize = 20;
+    let _scenario = Scenario::new("standbys connect anew right after commits and WAL switches");
+    let mut it = Overlapped::start(Cluster::of(3))?;
+    for round in 0..RECONNECTIONS {
+        it.insert(round, "")?;
+        if round % 5 == 4 {
+            it.ask(&it.writer, "SELECT pg_switch_wal()")?;
+        }
+        for standby in it.cluster.others(&it.writer) {
+            if let Ok(walreceiver) = it.cluster.walreceiver(&standby) {
+                process::signal(walreceiver, Signal::TERM);
+            }
+        }
+    }
+    check::copies_equal(&it.cluster)?;
+    let mut logs = it.cluster.nodes().iter().map(|node| node.log());
+    ensure!(!logs.any(|log| log.contains("rule R31") || log.contains("passed the stream")));
+    Ok(())
+}
+
+#[test]
+#[ignore = "sabotage"]
+fn a_standby_that_has_replayed_more_than_its_writer_has_written_is_copied() -> Result<()> {
+    const ATTEMPTS: usize = 5;
+    let scenario = Scenario::new("a former writer replays stale WAL, because it clears none");
+    for _ in 0..ATTEMPTS {
+        if is_found_ahead(&scenario)? {
+            return Ok(());
+        }
+    }
+    anyhow::bail!("the node was always patched")
+}
+
+/// No writer reads such a standby's feedback, so only the standby itself can notice.
+#[test]
+#[ignore = "long, sabotage"]
+fn a_cascading_standby_whose_replay_passes_its_stream_repairs_itself() -> Result<()> {
+    let _scenario = Scenario::new("a former writer follows a standby, and replays stale WAL");
+    let flushes = Flushes::wrap(&postgres::bin_dir()?)?;
+    let mut it = without_clearing(&flushes)?;
+    let new = lose_an_early_page(&mut it, &flushes)?;
+    let old = it.writer.clone();
+    let third = it.cluster.others(&new).into_iter().find(|node| *node != old).context("a node")?;
+    it.cluster.apply(&new, &format!("[nodes.{old}]\nrole = \"read\"\nfollow = \"{third}\"\n"))?;
+    it.cluster.wait_until(limits::RECOVER, "it has left the cohort", || {
+        let mut logs = it.cluster.nodes().iter().map(|node| node.log());
+        logs.any(|log| log.contains(&format!("{old} left the cohort"))).then_some(())
+    })?;
+    it.cluster.restart(&old)?;
+    it.wait_logged(&third, "a cascading standby connected")?;
+    it.wait_logged(&old, "saved the diverged WAL")?;
+    it.cluster.wait_healthy()?;
+    ensure!(it.ask(&old, NEVER_COMMITTED)? == "0", "it has rows that never committed");
+    check::copies_equal(&it.cluster)
+}
+
+fn without_clearing(flushes: &Flushes) -> Result<Overlapped> {
+    let builder = with_flushes(flushes).binary(Binary::find_sabotaged()?);
+    let with = |builder: Builder, node| builder.env(node, "QUORATE_SABOTAGE", "stale");
+    Overlapped::start(["n1", "n2", "n3"].into_iter().fold(builder, with))
+}
+
+/// Fails unless the node repairs itself. Returns false if a patch was enough: the node may ask the
+/// writer again before it has WAL of the new timeline, so that its history shows the fork.
+fn is_found_ahead(scenario: &Scenario) -> Result<bool> {
+    const AHEAD: &str = "has replayed more WAL than the writer has written";
+    let flushes = Flushes::wrap(&postgres::bin_dir()?)?;
+    let mut it = without_clearing(&flushes)?;
+    let new = lose_an_early_page(&mut it, &flushes)?;
+    let old = it.writer.clone();
+    it.cluster.command(&new, &["config", "set", "clone_max_rate_mb", "1"])?;
+    it.cluster.restart(&old)?;
+    it.wait_logged(&old, "saved the diverged WAL")?;
+    let is_ahead = it.cluster.node(&old)?.log().contains(AHEAD);
+    if is_ahead {
+        let read_on = |node: &str| -> Result<()> {
+            let mut reader = Session::open(it.cluster.node(&new)?.gateway(), it.cluster.login())?;
+            reader.simple(&format!("/* quorate: node={node} */ {NEVER_COMMITTED}"))?.ok().map(drop)
+        };
+        ensure!(read_on(&old).is_err(), "the diverged node has answered a read");
+        read_on(it.cluster.others(&new).iter().find(|node| **node != old).context("a standby")?)?;
+        scenario.step("an election during its copy: its position would outrank all others");
+        let term = it.cluster.term();
+        it.cluster.kill_backend(&new, 0)?;
+        let third = it.cluster.wait_writer_after(term)?;
+        ensure!(third != old, "the diverged node was elected");
+        it.cluster.command(&third, &["config", "unset", "clone_max_rate_mb"])?;
+    }
+    it.cluster.wait_healthy()?;
+    ensure!(it.ask(&old, NEVER_COMMITTED)? == "0", "it has rows that never committed");
+    check::copies_equal(&it.cluster)?;
+    Ok(is_ahead)
 }
 
 #[test]

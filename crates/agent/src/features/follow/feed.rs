@@ -137,6 +137,7 @@ impl FromSource {
         needs: Option<Lsn>,
     ) -> Result<Option<BoxStream>, String> {
         let database = &self.local.database;
+        database.wal.await_clearing().await;
         let is_more = archive::place(&self.following, database, folder, end).await?;
         if needs.is_none() {
             database.admit(self.local.term, end.lsn);

@@ -119,7 +119,7 @@ pub(super) async fn stream(
             timelines: forks.iter().map(|fork| fork.0).chain([timeline]).collect(),
         },
         Err(_) if is_standby => return Err(format!("the standby {host} has another history")),
-        Err(fork) => Answer::Diverged { fork, seam: None },
+        Err(fork) => Answer::Diverged { fork, seam: None, ahead: false },
     };
     let (near, mut far) = tokio::io::duplex(TUNNEL_BYTES);
     tokio::spawn(async move {

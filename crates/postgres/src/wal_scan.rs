@@ -56,10 +56,11 @@ impl WalScan {
         Ok(())
     }
 
-    /// Where reading has stopped: at the invalid page or record, or at the end of the files. The valid
-    /// pages of an unfinished record lie before that.
+    /// Where the valid WAL ends. Of a record that began before the first segment, all valid pages count.
     pub fn stop(&self) -> Lsn {
-        self.invalid.map_or(self.reader.position(), |invalid| invalid.at)
+        let invalid = self.invalid.map(|invalid| invalid.at);
+        // Any bytes can look like the beginning of a long record.
+        self.reader.unfinished().or(invalid).unwrap_or(self.reader.position())
     }
 
     /// The next bytes from `at` on, from the file that a server would replay. Empty without one.

@@ -171,6 +171,11 @@ impl Reader {
         Lsn(self.at)
     }
 
+    /// Where the record begins that is read in part, if its first byte was pushed.
+    pub fn unfinished(&self) -> Option<Lsn> {
+        (self.record.read > 0).then_some(Lsn(self.record.at))
+    }
+
     /// Reads the next bytes, and gives each complete record to `see` until that breaks. Push nothing
     /// after a break or an error.
     ///

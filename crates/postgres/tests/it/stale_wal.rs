@@ -152,7 +152,7 @@ async fn later_segments_are_cleared_only_after_they_are_saved_and_no_repetition_
     fs::remove_file(wal.saves()).unwrap();
     let stale = wal.clear(0, 0).unwrap().unwrap();
     let mut cleared = cut.clone();
-    cleared[PAGE..].fill(0);
+    cleared[wal.replayable()..].fill(0);
     assert!(wal.read() == cleared);
 
     let mut interrupted = cut.clone();
@@ -170,7 +170,9 @@ async fn sound_wal_stays_and_recycled_bytes_are_not_saved() {
     let older = wal.start as usize / wal.segment - 1;
     let older = wal.file(0).with_file_name(format!("{:08X}{older:016X}", TIMELINE.0));
     let older = fs::read(older).unwrap();
-    let recycled = [&wal.bytes[..end], &older[end..], &older].concat();
+    let mut recycled = [&wal.bytes[..end], &older[end..], &older].concat();
+    // This looks like the length of a record that goes on in the next page.
+    recycled[end..end + 4].fill(0x11);
     wal.write(&recycled);
     let began = Instant::now();
     assert_eq!(wal.clear(0, 0).unwrap(), None);

@@ -261,12 +261,9 @@ fn a_sound_standby_never_seems_ahead_of_its_writer() -> Result<()> {
 fn a_standby_that_has_replayed_more_than_its_writer_has_written_is_copied() -> Result<()> {
     const ATTEMPTS: usize = 5;
     let scenario = Scenario::new("a former writer replays stale WAL, because it clears none");
-    for _ in 0..ATTEMPTS {
-        if is_found_ahead(&scenario)? {
-            return Ok(());
-        }
-    }
-    anyhow::bail!("the node was always patched")
+    let mut attempts = (0..ATTEMPTS).map(|_| is_found_ahead(&scenario));
+    let decided = attempts.find(|is_found| !matches!(is_found, Ok(false)));
+    decided.context("the node was always patched")?.map(drop)
 }
 
 /// No writer reads such a standby's feedback, so only the standby itself can notice.

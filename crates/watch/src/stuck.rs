@@ -129,6 +129,8 @@ impl Process {
             self.idle.map(|idle| format!("idle in transaction for {}", roughly(idle))),
         ];
         let facts = facts.into_iter().flatten().collect::<Vec<_>>().join(", ");
+        // Backticks mark Quorate's own commands, and any client can choose its name.
+        let facts = facts.replace('`', "'");
         let (name, option) = match owner {
             Some(Owner { id, .. }) => (format!("client {id}"), format!("--id {id}")),
             None => (format!("process {node}/{pid}"), format!("--process {node}/{pid}")),

@@ -48,6 +48,13 @@ fn a_blocker_is_found_although_its_waiters_give_up() {
 }
 
 #[test]
+fn a_client_cannot_put_a_command_into_a_finding() {
+    let blocker = Process { application: "run `quorate remove n2`".to_owned(), ..client(1, &[]) };
+    let findings = after_a_minute(|_| vec![blocker.clone(), client(2, &[1])]);
+    assert_eq!(findings[0].matches('`').count(), 2, "{findings:?}");
+}
+
+#[test]
 fn ordinary_work_is_no_finding() {
     let batch = Process { age: Duration::from_secs(3000), ..client(1, &[]) };
     assert!(after_a_minute(|_| vec![batch.clone(), client(2, &[])]).is_empty());

@@ -3,7 +3,7 @@
 use quorate_core::finding::Finding;
 use quorate_postgres::from_hex;
 
-use crate::session::Row;
+use crate::session::{Row, name_as_hex};
 
 /// Sequences in one statement. Each takes a place in PostgreSQL's table of locks until its end.
 pub(crate) const BATCH: usize = 50;
@@ -15,11 +15,9 @@ const WIDEST: u32 = 8;
 
 /// Lists the sequences after an OID, each with the narrowest column that stores its values unchanged.
 pub(crate) fn query(after: u32) -> String {
-    // Names in SQL_ASCII can have any bytes.
-    let encoding = "CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END";
     let [name, table, column] =
         ["seqrelid::regclass::text", "attrelid::regclass::text", "quote_ident(attname)"]
-            .map(|it| format!("encode(convert_to({it}, {encoding}), 'hex')"));
+            .map(name_as_hex);
     format!(
         "SELECT seqrelid, {name},
            CASE WHEN NOT seqcycle AND relpersistence <> 't' THEN pg_sequence_last_value(seqrelid) END,
@@ -98,7 +96,7 @@ impl Sequence {
             "sequence {name} in database {database} has {values} values left{}. After that, inserts fail",
             limit.unwrap_or_default()
         );
-        let finding = Finding::new("database", "sequence-ends", sentence);
+        let finding = Finding::new("database", "sequence-ends", sentence.replace('`', "'"));
         let finding = finding.about(format!("{database}/{name}")).remedy(self.remedy(end));
         Some(if left * 100 <= all * CRITICAL_PERCENT { finding.critical() } else { finding })
     }
@@ -135,6 +133,10 @@ impl Sequence {
         let statements: Vec<String> = widen_column.into_iter().chain(widen_sequence).collect();
         match statements.is_empty() {
             true => "Restart it in an unused range with ALTER SEQUENCE".to_owned(),
+            // A backtick would end the printed statement, and could begin a forged one.
+            false if statements.iter().any(|statement| statement.contains('`')) => {
+                "Change its type, and its column's, to bigint".to_owned()
+            }
             false => format!("In that database, run `{}`{effect}", statements.join("; ")),
         }
     }
@@ -176,6 +178,13 @@ mod tests {
         assert!(finding.sentence.contains("0 values left that fit column id of public.t"));
         assert!(finding.remedy.contains("`ALTER TABLE public.t ALTER id TYPE bigint`"));
         assert_eq!(severity(&Sequence { column: None, ..wide(INT_MAX) }), None);
+    }
+
+    #[test]
+    fn a_name_cannot_put_a_command_into_a_finding() {
+        let name = "\"`quorate remove n2`\"".to_owned();
+        let text = Sequence { name, ..serial(INT_MAX) }.finding("shop").unwrap().text();
+        assert!(!text.contains('`'), "{text}");
     }
 
     #[test]

@@ -60,7 +60,7 @@ impl Rounds {
         let findings = self.0.values().flat_map(|round| round.findings.iter().cloned());
         shared.memory().sequences = worst(findings.collect());
         match outcome {
-            Ok(true) => began.elapsed().min(VISIT_MAX) * SHARE,
+            Ok(true) => began.elapsed().min(REPORT_WAIT) * SHARE,
             Ok(false) | Err(_) => ROUND_EVERY / 3,
         }
     }

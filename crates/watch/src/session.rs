@@ -156,6 +156,12 @@ impl Session {
     }
 }
 
+/// An expression for a name in the session's database, where `SQL_ASCII` allows any bytes.
+pub(crate) fn name_as_hex(name: &str) -> String {
+    let encoding = "CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END";
+    format!("encode(convert_to({name}, {encoding}), 'hex')")
+}
+
 /// A row whose nulls are empty, 0 or false. So is a name in another encoding than its database's.
 pub(crate) struct Row(SimpleQueryRow);
 

@@ -6,7 +6,7 @@ use quorate_core::state::WallMillis;
 use quorate_postgres::from_hex;
 
 use crate::file_sizes::FileSizes;
-use crate::session::Row;
+use crate::session::{Row, name_as_hex};
 
 /// The largest tables are sought among the owners of so many of the largest relations.
 const RELATIONS_MAX: usize = 200;
@@ -16,10 +16,7 @@ const FIRST_USER_OID: u32 = 16384;
 pub(crate) fn query(sizes: &FileSizes) -> String {
     let largest = greatest(sizes.relations.range(FIRST_USER_OID..), RELATIONS_MAX, |it| *it.1);
     let largest = Vec::from_iter(largest.iter().map(|it| it.0.to_string())).join(",");
-    // Names in SQL_ASCII can have any bytes.
-    let encoding = "CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END";
-    let [schema, name] =
-        ["nspname", "relname"].map(|it| format!("encode(convert_to({it}, {encoding}), 'hex')"));
+    let [schema, name] = ["nspname", "relname"].map(name_as_hex);
     format!(
         "WITH tables AS MATERIALIZED (
            SELECT oid, reltoastrelid, pg_stat_get_dead_tuples(oid) dead,

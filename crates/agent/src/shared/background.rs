@@ -153,7 +153,13 @@ impl Background {
                 return finding.remedy("See `quorate alerts runbook logins-hang`");
             }
             let finding = Finding::new("hosts", "task-failing", sentence);
-            finding.about(format!("{me}/{name}")).remedy("Remove that cause. Quorate keeps trying")
+            let remedy = match task {
+                Task::Receiver(_) => {
+                    "Repair the receiver, and see `quorate alerts` for those that fire"
+                }
+                _ => "Remove that cause. Quorate keeps trying",
+            };
+            finding.about(format!("{me}/{name}")).remedy(remedy)
         };
         lasting.map(finding).collect()
     }

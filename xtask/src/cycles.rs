@@ -25,7 +25,11 @@ pub fn problems(dir: &Path) -> Result<Vec<String>> {
         let cycles = on_cycles(&imports(&path.join("src"))?).into_iter();
         found.extend(cycles.map(|((from, to), file)| ((format!("{name}/{from}"), to), file)));
     }
-    Ok([differences(&found, KNOWN), layers::problems(&dir.join("agent/src"))?].concat())
+    let mut problems = differences(&found, KNOWN);
+    for (name, layers) in layers::LAYERED {
+        problems.extend(layers::problems(&dir.join(name).join("src"), layers)?);
+    }
+    Ok(problems)
 }
 
 fn differences(found: &Imports, known: &str) -> Vec<String> {

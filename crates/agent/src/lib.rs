@@ -24,7 +24,7 @@
 //! - The term's first commit, and Quorate's own row: `term/marker.rs` →
 //!   `postgres/src/sql/marker.rs`, `postgres/src/sql/own_row.rs`
 //! - Unlogged tables over a restart: `database/directory/unlogged.rs` →
-//!   `postgres/src/unlogged_files.rs`
+//!   `postgres/src/datadir/unlogged_files.rs`
 //! - A full disk: `features/slots/disk_watch.rs` → `core/src/slots/disk.rs`,
 //!   `core/src/write_stop.rs`
 //! - Space for a copy: `run/copy_space.rs` → `core/src/copy_space.rs`,
@@ -42,13 +42,13 @@
 //!   `database/answers.rs` → `core/src/silent_server.rs`
 //! - Users' subscriptions: `features/subscriptions.rs` → `features/subscriptions/judge.rs`;
 //!   `shards/src/moves.rs`
-//! - Settings that fit the host: `postgres/src/host.rs` → `core/src/sizing.rs` →
+//! - Settings that fit the host: `postgres/src/datadir/host.rs` → `core/src/sizing.rs` →
 //!   `core/src/defaults.rs` → `database/settings.rs`
 //! - A warm successor: `features/warm.rs` → `postgres/src/sql/buffers.rs`,
-//!   `postgres/src/page_cache.rs`; `features/analyze.rs` → `postgres/src/sql/analyze.rs`
+//!   `postgres/src/datadir/page_cache.rs`; `features/analyze.rs` → `postgres/src/sql/analyze.rs`
 //! - Slots and disk space: `features/slots.rs` → `core/src/slots/`
 //! - Slots through a change of writer: `core/src/slots/anchor.rs` → `features/slots/anchor/` →
-//!   `postgres/src/anchor/`
+//!   `postgres/src/sql/anchor/`
 //! - Replication lag: `features/lag.rs` → `core/src/contract.rs`
 //! - The forecast and pacing: `features/pacing.rs` → `core/src/replay/` →
 //!   `gateway/src/client/pacing.rs`; `core/src/forecast.rs`

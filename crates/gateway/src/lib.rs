@@ -14,7 +14,7 @@
 //!
 //! Paths with `src/` are below `crates/`, and the others are in this crate.
 //!
-//! - Commits that lack a quorum: `postgres/src/log_pipe.rs` → `agent/src/term/visible_commits.rs` →
+//! - Commits that lack a quorum: `postgres/src/process/log_pipe.rs` → `agent/src/term/visible_commits.rs` →
 //!   `pool/fence.rs`; `relay/quorum_wait.rs`
 //! - Transactions and the state that they leave: `transaction/mod.rs` → `session/cleanup.rs` →
 //!   `session/checkout.rs`
@@ -38,7 +38,7 @@
 //! - Work that outlives its writer: `relay/continuity.rs`, `transaction/block_reads.rs` →
 //!   `failover/read_only_block.rs`, `failover/single_write.rs` → `session/interrupted/`
 //! - The budget of connections: `budget.rs` → `worker/evict.rs`; `server/src/world/budget.rs`
-//! - A statement that crashes its server: `postgres/src/crashes.rs` → `failover/crash.rs`
+//! - A statement that crashes its server: `postgres/src/process/crashes.rs` → `failover/crash.rs`
 //! - Replication clients: `session/wal_client.rs` → `replication/wal_sender.rs`
 
 mod budget;

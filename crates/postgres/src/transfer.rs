@@ -10,14 +10,19 @@
 //! ```
 
 mod bookmarks;
+pub(crate) mod bootstrap;
+pub(crate) mod clone;
 mod copy;
 mod edit;
 mod fetch;
+pub(crate) mod hand_back;
 mod listing;
 mod new_wal;
 mod own_wal;
 mod patch;
 mod patch_file;
+pub(crate) mod rewind;
+pub(crate) mod rewind_cost;
 mod source;
 mod space;
 mod worker;
@@ -27,8 +32,6 @@ use std::sync::Arc;
 
 pub(crate) use bookmarks::forget as forget_bookmarks;
 pub use fetch::Moved;
-pub(crate) use patch_file::check_none as check_no_patch;
-pub use patch_file::exists as has_patch;
 use quorate_core::{Lsn, TimelineId};
 pub use quorate_wal::patch::Doubt;
 use source::Session;
@@ -36,8 +39,9 @@ pub use space::{Held, free_for_copy, may_compress};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 pub use worker::Step;
 
-use crate::procfs::{self, DirId};
-use crate::{Error, ServerOptions};
+use crate::base::procfs::DirId;
+use crate::base::{Error, ServerOptions, procfs};
+pub use crate::datadir::contents::has_patch;
 
 /// Answers whether to leave out a rule or to fail at a step, and may act there.
 #[cfg(feature = "sabotage")]

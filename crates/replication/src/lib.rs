@@ -22,7 +22,7 @@
 //! Paths with `src/` are below `crates/`, and the others are in this crate.
 //!
 //! - The overlapped flush: `core/src/overlap.rs` → `early_reader.rs` → `tail_link.rs` →
-//!   `postgres/src/tail.rs`; in elections, `agent/src/database/tail.rs`
+//!   `postgres/src/wal/tail.rs`; in elections, `agent/src/database/tail.rs`
 
 pub mod aggregator;
 pub mod ceiling;

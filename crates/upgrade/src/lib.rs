@@ -15,7 +15,7 @@
 //! Paths with `src/` are below `crates/`, and the others are in this crate.
 //!
 //! - Major upgrades: `core/src/upgrade.rs` → `lib.rs` → `head.rs` → `rules.rs`,
-//!   `postgres/src/spare.rs`
+//!   `postgres/src/upgrade/spare.rs`
 //! - Consumers in an upgrade: `consumers.rs`, `subscriptions.rs`; `core/src/stream_breaks.rs`
 
 use std::sync::Arc;

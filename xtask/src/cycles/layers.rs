@@ -1,4 +1,4 @@
-//! The agent's layers: each uses only those below it, and its features form no cycle.
+//! The layers of two crates: each uses only those below it, and the agent's features form no cycle.
 //!
 //! This rule has no list of exceptions. Single files count like folders, and a path through a
 //! re-export is rejected, because it hides which module it uses.
@@ -10,29 +10,32 @@ use anyhow::Result;
 use super::{Imports, first_word, on_cycles};
 use crate::check::{production, sources};
 
-/// The agent's top-level modules, lowest first.
-const LAYERS: [&str; 9] =
-    ["shared", "database", "node", "wal", "hooks", "term", "run", FEATURES, "assembly"];
+/// Each layered crate, with its top-level modules, lowest first.
+pub(super) const LAYERED: [(&str, &[&str]); 2] = [("agent", AGENT), ("postgres", POSTGRES)];
+const AGENT: &[&str] =
+    &["shared", "database", "node", "wal", "hooks", "term", "run", FEATURES, "assembly"];
+const POSTGRES: &[&str] =
+    &["base", "wal", "datadir", "process", "sql", "transfer", "restore", "upgrade"];
 const FEATURES: &str = "features";
 
-/// The violations in the agent's sources.
-pub(super) fn problems(src: &Path) -> Result<Vec<String>> {
+/// The violations in a crate's sources.
+pub(super) fn problems(src: &Path, layers: &[&str]) -> Result<Vec<String>> {
     let mut files = Vec::new();
     for file in sources(src)?.into_iter().filter(|file| !file.ends_with("tests.rs")) {
         files.push((file.strip_prefix(src)?.display().to_string(), production(&file)?));
     }
-    Ok(judge(&files).iter().map(|problem| format!("{}/{problem}", src.display())).collect())
+    Ok(judge(&files, layers).iter().map(|problem| format!("{}/{problem}", src.display())).collect())
 }
 
 /// Each file is a path below `src`, and its code.
-fn judge(files: &[(String, String)]) -> Vec<String> {
-    let rank = |path: &[&str]| LAYERS.iter().position(|layer| path.first() == Some(layer));
+fn judge(files: &[(String, String)], layers: &[&str]) -> Vec<String> {
+    let rank = |path: &[&str]| layers.iter().position(|layer| path.first() == Some(layer));
     let is_feature = |name| files.iter().any(|(file, _)| module_of(file) == [FEATURES, name]);
     let (mut problems, mut features) = (Vec::new(), Imports::new());
     for (file, code) in files.iter().filter(|(file, _)| file != "lib.rs") {
         let from = module_of(file);
         if rank(&from).is_none() {
-            problems.push(format!("{file} is in no layer: move it into one of {LAYERS:?}"));
+            problems.push(format!("{file} is in no layer: move it into one of {layers:?}"));
             continue;
         }
         for to in paths(&from, code) {
@@ -44,7 +47,7 @@ fn judge(files: &[(String, String)]) -> Vec<String> {
                 }
                 ([FEATURES, ..], [FEATURES, ..]) => "name the feature that defines it",
                 _ if rank(&to).is_none() => "name the layer that defines it",
-                _ if rank(&to) > rank(&from) => "that is a higher layer, so see hooks.rs",
+                _ if rank(&to) > rank(&from) => "that is a higher layer: see the crate's lib.rs",
                 _ => continue,
             };
             problems.push(format!("{file} uses crate::{}: {why}", to.join("::")));
@@ -98,9 +101,8 @@ mod tests {
     use super::*;
 
     fn judged(files: &[(&str, &str)]) -> Vec<String> {
-        judge(&Vec::from_iter(
-            files.iter().map(|(file, code)| (file.to_string(), code.to_string())),
-        ))
+        let files = files.iter().map(|(file, code)| (file.to_string(), code.to_string()));
+        judge(&Vec::from_iter(files), AGENT)
     }
 
     #[test]

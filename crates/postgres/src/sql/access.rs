@@ -9,8 +9,8 @@ use tokio_postgres::error::SqlState;
 
 use super::connection::Pool;
 use super::{Admin, is_true, statement_log};
-use crate::Error;
-use crate::bootstrap::{ENTRY, RIGHTS, WITHOUT_TRIGGERS};
+use crate::base::Error;
+use crate::sql::rights::{ENTRY, RIGHTS, WITHOUT_TRIGGERS};
 
 /// The database with the rights and the table.
 pub(super) const DATABASE: &str = "postgres";

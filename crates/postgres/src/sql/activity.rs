@@ -2,7 +2,7 @@
 //! `pg_stat_activity`, because users can lock the catalogs that it joins.
 
 use super::{Admin, need};
-use crate::Error;
+use crate::base::Error;
 
 impl Admin {
     /// `max_connections`, `superuser_reserved_connections`, and the connections that are open.

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use super::background::Background;
 use super::subscriptions::from_hex;
 use super::{Admin, is_true, need};
-use crate::Error;
+use crate::base::Error;
 
 /// Pause between two looks for a session that waits for ours.
 const WAITER_LOOK: Duration = Duration::from_millis(200);

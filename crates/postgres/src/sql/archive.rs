@@ -3,7 +3,7 @@
 use quorate_core::status::Archive;
 
 use super::{Admin, is_true, need};
-use crate::Error;
+use crate::base::Error;
 
 /// Each segment that waits for the archive has a file that ends in `.ready`, created when the
 /// segment was complete. A standby archives only with `archive_mode = always`. A server that does

@@ -3,7 +3,7 @@
 use tokio_postgres::SimpleQueryRow;
 
 use super::{Admin, Pool, field, literal, need};
-use crate::Error;
+use crate::base::Error;
 
 /// Bytes of a statement's text: as many as PostgreSQL keeps by default.
 pub(super) const STATEMENT_MAX: usize = 1024;

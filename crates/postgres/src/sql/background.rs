@@ -4,7 +4,7 @@ use tokio::task::JoinSet;
 use tokio_postgres::{Client, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
 use super::Admin;
-use crate::Error;
+use crate::base::Error;
 
 /// How soon PostgreSQL notices that the session was dropped, and how long a statement waits for a
 /// lock. After `deadlock_timeout`, such a wait would cancel autovacuum.

@@ -4,8 +4,8 @@ use quorate_core::Lsn;
 use quorate_core::backup::drill::Integrity;
 
 use super::{Admin, is_true, literal, need, without_event_triggers};
-use crate::limits::AMCHECK_LINES_MAX;
-use crate::{Error, PORT, tool};
+use crate::base::limits::AMCHECK_LINES_MAX;
+use crate::base::{Error, PORT, tool};
 
 impl Admin {
     /// Writes a named restore point into this writer's WAL, and returns its position.

@@ -2,8 +2,8 @@
 
 use super::access::DATABASE;
 use super::{Admin, is_true, need};
-use crate::Error;
-use crate::page_cache::EXTENT_BLOCKS;
+use crate::base::Error;
+use crate::datadir::page_cache::EXTENT_BLOCKS;
 
 /// Most extents in a list, of at most 65 bytes each. They cover 128 GB of neighbouring blocks, or
 /// 2 GB of single ones.

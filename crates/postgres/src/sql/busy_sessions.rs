@@ -6,7 +6,7 @@ use quorate_core::drain::BusySession;
 use tokio_postgres::SimpleQueryRow;
 
 use super::{Admin, need};
-use crate::Error;
+use crate::base::Error;
 
 /// Extensions choose their workers' types, so this lists the processes that are no jobs: they
 /// belong to another session, or resume their work on the next writer.

@@ -1,7 +1,7 @@
 //! Resets a `synchronous_commit` of `ALTER SYSTEM` with which commits wait for no standby.
 
 use super::Admin;
-use crate::Error;
+use crate::base::Error;
 
 const IS_LOW: &str = "SELECT FROM pg_show_all_file_settings() \
     WHERE lower(name) = 'synchronous_commit' AND sourcefile LIKE '%/postgresql.auto.conf' \

@@ -18,8 +18,8 @@ use super::access::{DATABASE, TEMPLATE, has_rights};
 use super::failures::Failures;
 use super::pending_logins::PendingLogins;
 use super::statement_log;
-use crate::limits::{CONNECT_TIMEOUT, FALLBACK_MAX, LOCK_WAIT, PROBE_TIMEOUT};
-use crate::{Error, PORT, ROLE, SUPERUSER, ServerOptions};
+use crate::base::limits::{CONNECT_TIMEOUT, FALLBACK_MAX, LOCK_WAIT, PROBE_TIMEOUT};
+use crate::base::{Error, PORT, ROLE, SUPERUSER, ServerOptions};
 
 /// Settings of each session. They take precedence over those of roles, databases and configuration
 /// files.

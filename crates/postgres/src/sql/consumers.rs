@@ -5,8 +5,8 @@ use quorate_core::slots::{Kept, Kind, Slot, anchor};
 use tokio_postgres::SimpleQueryRow;
 
 use super::{Admin, literal};
-use crate::Error;
-use crate::limits::CONSUMER_END_MILLISECONDS;
+use crate::base::Error;
+use crate::base::limits::CONSUMER_END_MILLISECONDS;
 
 /// A server's slots, and the end of its WAL at the same time.
 #[derive(Debug, Clone, PartialEq, Eq)]

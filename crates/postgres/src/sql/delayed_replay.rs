@@ -3,7 +3,8 @@
 use quorate_core::Lsn;
 
 use super::{Admin, field, is_true, literal, need};
-use crate::{Error, Target};
+use crate::base::Error;
+use crate::base::target::Target;
 
 /// Where a standby is, seen from a moment.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,7 +9,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::connection::{Connection, Pool};
 use super::{Admin, field, literal};
-use crate::{Error, Server, Status, procfs};
+use crate::base::{Error, procfs};
+use crate::process::server::{Server, Status};
 
 /// Name of a drill's schema and slot, and prefix of its roles.
 pub const DRILL: &str = "drill_canary";

@@ -6,7 +6,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_postgres::SimpleQueryRow;
 
 use super::Admin;
-use crate::Error;
+use crate::base::Error;
 
 /// Each database, and whether its catalogs are free. A login that waits for a catalog ignores all
 /// timeouts, and outlives its client.

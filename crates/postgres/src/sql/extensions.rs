@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::Admin;
-use crate::Error;
+use crate::base::Error;
 
 const FUNCTIONS: &str = "
 SELECT DISTINCT extname, proname FROM pg_extension e

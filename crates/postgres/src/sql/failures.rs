@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use crate::limits::{FAILURE_CHARS_MAX, FAILURE_LASTS, FAILURE_SHOWN, FAILURES_MAX};
+use crate::base::limits::{FAILURE_CHARS_MAX, FAILURE_LASTS, FAILURE_SHOWN, FAILURES_MAX};
 
 /// The last error of each action. Clones share them.
 #[derive(Debug, Clone, Default)]

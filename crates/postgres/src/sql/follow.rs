@@ -4,7 +4,7 @@ use quorate_core::state::WallMillis;
 use quorate_core::{Lsn, Term};
 
 use super::{Admin, field, is_true, literal};
-use crate::Error;
+use crate::base::Error;
 
 impl Admin {
     /// Up to where the best standby of this name has flushed WAL. `None`: none streams.

@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Admin, Probe, WalReceiver};
-use crate::limits::WALRECEIVER_POLL;
-use crate::timelines::{self, Position};
-use crate::{Error, procfs};
+use crate::base::limits::WALRECEIVER_POLL;
+use crate::base::{Error, procfs};
+use crate::wal::timelines;
+use crate::wal::timelines::Position;
 
 /// The end of a standby's WAL, or why it is not known.
 #[derive(Debug, Clone, PartialEq, Eq)]

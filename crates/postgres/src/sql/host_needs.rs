@@ -12,7 +12,7 @@ use tokio_postgres::error::SqlState;
 use super::connection::Pool;
 use super::platform::{recorded, sorted_samples};
 use super::{Admin, literal};
-use crate::Error;
+use crate::base::Error;
 
 /// Most characters of PostgreSQL's message in a defect, which travels in heartbeats.
 const ERROR_CHARS_MAX: usize = 200;

@@ -72,8 +72,8 @@ impl Admin {
     /// Runs a program as PostgreSQL's user, with its variables.
     async fn output_of(&self, program: &str, argument: &str) -> Option<String> {
         let mut command = Command::new(program);
-        crate::environment::set(command.as_std_mut(), program, &self.options.environment);
-        crate::tool::become_user(command.as_std_mut(), self.options.run_as.as_ref());
+        crate::base::environment::set(command.as_std_mut(), program, &self.options.environment);
+        crate::base::tool::become_user(command.as_std_mut(), self.options.run_as.as_ref());
         command.arg(argument).kill_on_drop(true);
         let output = timeout(STEP_WAIT, command.output()).await.ok()?.ok()?;
         Some(String::from_utf8_lossy(&output.stdout).into_owned())

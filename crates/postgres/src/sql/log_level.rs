@@ -3,7 +3,7 @@
 use quorate_core::log_level::TOO_HIGH;
 
 use super::{Admin, need};
-use crate::Error;
+use crate::base::Error;
 
 /// Lists the objects with such a setting, as `ALTER` names them. The regions' applier is exempt: its
 /// errors have row values, and its commits do not wait for standbys anyway.

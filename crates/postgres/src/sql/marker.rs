@@ -5,7 +5,7 @@ use tokio_postgres::error::SqlState;
 
 use super::connection::{Answer, Pool};
 use super::{Admin, need};
-use crate::Error;
+use crate::base::Error;
 
 const POSITIONS: &str = "SELECT pg_current_wal_insert_lsn(), pg_current_wal_flush_lsn()";
 

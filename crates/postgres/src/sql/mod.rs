@@ -6,12 +6,14 @@
 mod access;
 mod activity;
 mod analyze;
+pub mod anchor;
 mod archive;
 mod backends;
 mod background;
 mod backups;
 mod buffers;
 mod busy_sessions;
+pub(crate) mod checkpoint;
 mod commit_level;
 mod connection;
 pub(crate) mod consumers;
@@ -21,9 +23,11 @@ mod each_database;
 mod extensions;
 mod failures;
 mod follow;
+pub(crate) mod former_server;
 mod freeze;
 mod host_needs;
 mod host_software;
+pub(crate) mod host_trial;
 mod log_level;
 pub(crate) mod marker;
 pub(crate) mod own_row;
@@ -31,10 +35,12 @@ mod pending_logins;
 mod platform;
 mod probe;
 mod promote;
+pub(crate) mod rights;
 mod schema_dump;
 mod slots;
 pub(crate) mod statement_log;
 mod subscriptions;
+pub(crate) mod tablespaces;
 mod unlogged;
 mod validation_query;
 mod wraparound;
@@ -73,8 +79,10 @@ use tokio_postgres::SimpleQueryRow;
 pub use unlogged::UnloggedSearch;
 pub use writing_statements::WritingStatement;
 
-use crate::limits::{LOGIN_QUESTIONS_MAX, READY_POLL};
-use crate::{Error, Patience, ServerOptions, Status};
+use crate::base::limits::{LOGIN_QUESTIONS_MAX, READY_POLL};
+use crate::base::{Error, ServerOptions};
+use crate::process::server::Status;
+use crate::process::work::Patience;
 
 /// Quorate's connections to the local server. They cost little while the server is down, and
 /// reconnect by themselves.

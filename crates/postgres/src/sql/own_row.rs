@@ -8,8 +8,8 @@
 use quorate_core::{NodeId, Term, TimelineId};
 
 use super::{Admin, field, is_true, literal, need};
-use crate::Error;
-use crate::limits::LOCK_WAIT;
+use crate::base::Error;
+use crate::base::limits::LOCK_WAIT;
 
 const IS_PUBLISHED: &str = "(pg_relation_is_publishable('quorate.term') AND EXISTS (
     SELECT FROM pg_publication WHERE puballtables

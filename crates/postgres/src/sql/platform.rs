@@ -10,7 +10,7 @@ use quorate_core::platform::{Platform, SAMPLES};
 
 use super::host_needs::LOCK_WAIT;
 use super::{Admin, literal};
-use crate::Error;
+use crate::base::Error;
 
 const SYSTEM: &str = "(SELECT system_identifier::text FROM pg_control_system())";
 

@@ -7,7 +7,8 @@ use quorate_core::{Lsn, TimelineId};
 use tokio_postgres::SimpleQueryRow;
 
 use super::{Admin, field, is_true, need};
-use crate::{Error, timelines};
+use crate::base::Error;
+use crate::wal::timelines;
 
 /// The state of the server.
 #[derive(Debug, Clone, PartialEq)]

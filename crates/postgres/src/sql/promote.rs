@@ -8,9 +8,11 @@ use rustix::fs::OFlags;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Admin, field, need};
-use crate::files::open_or_make;
-use crate::limits::PROMOTE_POLL;
-use crate::{Error, Patience, procfs, timelines};
+use crate::base::files::open_or_make;
+use crate::base::limits::PROMOTE_POLL;
+use crate::base::{Error, procfs};
+use crate::process::work::Patience;
+use crate::wal::timelines;
 
 /// The result of a promotion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
 
 use super::Admin;
-use crate::{Error, PORT, tool};
+use crate::base::{Error, PORT, tool};
 
 /// `pg_dump` leaves out the objects that belong to one cluster, and waits this long for a lock.
 const DUMP: [&str; 8] = [

@@ -4,7 +4,7 @@
 use quorate_core::Lsn;
 
 use super::{Admin, field, is_true, literal, need};
-use crate::Error;
+use crate::base::Error;
 
 /// A physical replication slot.
 #[derive(Debug, Clone, PartialEq, Eq)]

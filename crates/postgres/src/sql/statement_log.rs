@@ -4,7 +4,7 @@
 //! them hides an error or a warning, which the gate needs (R29).
 
 use super::Admin;
-use crate::Error;
+use crate::base::Error;
 
 /// The parameters that log successful statements, and the values that turn them off.
 pub(super) const OFF: [(&str, &str); 5] = [

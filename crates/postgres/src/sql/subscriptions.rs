@@ -3,7 +3,7 @@
 use quorate_core::gateway::SynchronousCommit;
 
 use super::{Admin, Pool, is_true, need};
-use crate::Error;
+use crate::base::Error;
 
 /// A name has the encoding of the database in which it was given, so names travel as bytes.
 const SUBSCRIPTIONS: &str = "

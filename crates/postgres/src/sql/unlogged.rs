@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio_postgres::SimpleQueryRow;
 
 use super::{Admin, need};
-use crate::Error;
+use crate::base::Error;
 
 /// Most tables that are named, so that they fit into a sentence.
 const NAMED_MAX: usize = 10;

@@ -14,8 +14,8 @@ use tokio_postgres::types::Type;
 use tokio_postgres::{Client, Config, IsolationLevel, NoTls, SimpleQueryMessage, Transaction};
 
 use super::Admin;
-use crate::PORT;
-use crate::limits::{CONNECT_TIMEOUT, VALIDATION_GRACE};
+use crate::base::PORT;
+use crate::base::limits::{CONNECT_TIMEOUT, VALIDATION_GRACE};
 
 /// Rows that are fetched: a second row already makes the answer invalid.
 const ROWS_FETCHED_MAX: i32 = 2;

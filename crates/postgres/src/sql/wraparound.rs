@@ -3,7 +3,7 @@
 use quorate_core::status::Wraparound;
 
 use super::{Admin, is_true, need};
-use crate::Error;
+use crate::base::Error;
 
 /// PostgreSQL stops assigning IDs at this age of the oldest one: 3 million before 2^31 - 1.
 const STOP_AGE: u64 = (1 << 31) - 1 - 3_000_000;

@@ -5,7 +5,7 @@ use tokio_postgres::SimpleQueryRow;
 use super::backends::STATEMENT_MAX;
 use super::connection::Pool;
 use super::{Admin, from_hex, literal, need, statement_as_hex};
-use crate::Error;
+use crate::base::Error;
 
 /// The processes that run a statement now, and whose transaction has written. A concurrent build of
 /// an index writes without a transaction ID.

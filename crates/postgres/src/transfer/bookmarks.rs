@@ -9,9 +9,10 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::Transfers;
-use crate::files::{Opened, read, remove, replace, sync_dir};
-use crate::limits::BOOKMARK_WAIT;
-use crate::{Admin, Error, ServerOptions};
+use crate::base::files::{Opened, read, remove, replace, sync_dir};
+use crate::base::limits::BOOKMARK_WAIT;
+use crate::base::{Error, ServerOptions};
+use crate::sql::Admin;
 
 /// It describes only this copy of the data. So it lies within it, under a name that backups skip and
 /// `pg_rewind` removes.

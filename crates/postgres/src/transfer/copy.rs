@@ -19,10 +19,13 @@ use super::new_wal::NewWal;
 use super::source::{Session, Source};
 use super::worker::Worker;
 use super::{Step, Transfers, doubt, listing};
-use crate::redo::SavedWal;
-use crate::staging::Staging;
-use crate::tablespaces::{self, Place, Tablespace, base};
-use crate::{Error, ServerOptions, Settings, clone};
+use crate::base::staging::Staging;
+use crate::base::{Error, ServerOptions};
+use crate::datadir::conf::Settings;
+use crate::datadir::tablespaces;
+use crate::datadir::tablespaces::{Place, Tablespace, base};
+use crate::transfer::clone;
+use crate::wal::redo::SavedWal;
 
 pub(super) const KIND: &str = "cloning";
 
@@ -41,7 +44,7 @@ impl Transfers {
         let (options, turn) = (&*self.options, self.turn().await);
         options.check()?;
         SavedWal::clear(options);
-        let sources = tablespaces::of_server(writer).await?;
+        let sources = crate::sql::tablespaces::of_server(writer).await?;
         let names: Vec<_> = sources.iter().map(|it| it.link.clone()).collect();
         let (staging, places) = match resume(options, &sources) {
             Some(earlier) => earlier,

@@ -11,8 +11,8 @@ use quorate_wal::patch::{Bookmark, Bookmarks, Entry, FilePlan};
 
 use super::bookmarks;
 use super::worker::Worker;
-use crate::Error;
-use crate::file_systems::{FileSystems, flush_each_file};
+use crate::base::Error;
+use crate::base::file_systems::{FileSystems, flush_each_file};
 
 /// One change to a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -17,9 +17,9 @@ use super::edit::{Edit, Target};
 use super::new_wal::NewWal;
 use super::source::{Content, Pending, Request, Source};
 use super::worker::Worker;
-use crate::Error;
-use crate::files::open;
-use crate::limits::{TRANSFER_SPANS_MAX, TRANSFER_WINDOW, WORK_LOOK};
+use crate::base::Error;
+use crate::base::files::open;
+use crate::base::limits::{TRANSFER_SPANS_MAX, TRANSFER_WINDOW, WORK_LOOK};
 
 /// What a patch or a copy has fetched.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use quorate_wal::ControlFile;
 use quorate_wal::patch::{Entry, Listing, is_left_out};
 
 use super::doubt;
-use crate::{Error, ServerOptions};
+use crate::base::{Error, ServerOptions};
 
 /// The name of this version's directory in each tablespace.
 pub(super) fn version(options: &ServerOptions, control: &ControlFile) -> String {

@@ -10,8 +10,9 @@ use quorate_wal::{Effect, Reader, Record, Relation};
 
 use super::edit::{Edit, Target};
 use super::source::Source;
-use crate::wal_reading::History;
-use crate::{Error, timelines};
+use crate::base::Error;
+use crate::wal::timelines;
+use crate::wal::wal_reading::History;
 
 /// The WAL from the beginning of a segment on.
 pub(super) struct NewWal {

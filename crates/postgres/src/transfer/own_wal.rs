@@ -8,8 +8,9 @@ use quorate_wal::patch::{Bookmark, Doubt, Mentions, OwnWal};
 
 use super::worker::Worker;
 use super::{Step, bookmarks, doubt};
-use crate::wal_reading::{History, LocalWal};
-use crate::{Error, timelines};
+use crate::base::Error;
+use crate::wal::timelines;
+use crate::wal::wal_reading::{History, LocalWal};
 
 pub(super) fn open(worker: &Worker) -> Result<(ControlFile, LocalWal), Error> {
     let control = bookmarks::own_control(worker.options()).ok_or(Doubt::NoBookmark)?;

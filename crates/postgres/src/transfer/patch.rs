@@ -14,9 +14,10 @@ use super::patch_file::{self, Unfinished, check_room};
 use super::source::{Request, Source};
 use super::worker::Worker;
 use super::{Step, doubt, listing, own_wal};
-use crate::limits::REWIND_EXCESS_BYTES;
-use crate::wal_reading::{History, LocalWal};
-use crate::{Error, tail, timelines};
+use crate::base::Error;
+use crate::base::limits::REWIND_EXCESS_BYTES;
+use crate::wal::wal_reading::{History, LocalWal};
+use crate::wal::{tail, timelines};
 
 /// What the node knows before it fetches.
 struct Diverged {

@@ -15,34 +15,20 @@ use quorate_wal::ControlFile;
 use super::edit::{Directory, Edit, Target};
 use super::worker::Worker;
 use super::{Step, doubt};
-use crate::files::{open, remove, sync_dir};
-use crate::limits::PATCH_SPARE_BYTES;
-use crate::{Error, ServerOptions, room_at};
+use crate::base::files::{open, remove, sync_dir};
+use crate::base::limits::PATCH_SPARE_BYTES;
+use crate::base::{Error, ServerOptions};
+use crate::datadir::contents::{PATCH, has_patch};
+use crate::datadir::disk_reserve::room_at;
 
-/// They lie within the data, so that no patch can meet other data than its own.
-const COMPLETE: &str = "global/pgsql_tmp.quorate-patch";
 const UNFINISHED: &str = "global/pgsql_tmp.quorate-patch.new";
 
 const MAGIC: &[u8; 8] = b"QPATCH1\n";
 /// Longer paths and contents are damage.
 const PART_BYTES_MAX: usize = 16 << 20;
 
-/// Whether the data directory may be half patched.
-pub fn exists(options: &ServerOptions) -> bool {
-    options.data_dir.join(COMPLETE).exists()
-}
-
 pub(super) fn has_remains(options: &ServerOptions) -> bool {
-    exists(options) || options.data_dir.join(UNFINISHED).exists()
-}
-
-/// Call this before a start. No power cut may bring a removed patch back once the server has run.
-pub(crate) fn check_none(options: &ServerOptions) -> Result<(), Error> {
-    if exists(options) {
-        let reason = "has a patch that is not applied yet".to_owned();
-        return Err(Error::Directory { path: options.data_dir.clone(), reason });
-    }
-    sync_dir(&options.data_dir.join("global"))
+    has_patch(options) || options.data_dir.join(UNFINISHED).exists()
 }
 
 /// A patch that is being written. Dropping it frees its space.
@@ -85,7 +71,7 @@ impl<'a> Unfinished<'a> {
         if self.worker.breaks("step") {
             return Err(self.worker.interrupted());
         }
-        fs::rename(&path, data.join(COMPLETE)).map_err(Error::io("rename", &path))
+        fs::rename(&path, data.join(PATCH)).map_err(Error::io("rename", &path))
     }
 }
 
@@ -119,9 +105,9 @@ impl Drop for Unfinished<'_> {
 
 /// Removes an unfinished patch, and applies a complete one. Needs no writer, and can be repeated.
 pub(super) fn settle(worker: &Worker) -> Result<(), Error> {
-    let (path, global) = (worker.data().join(COMPLETE), worker.data().join("global"));
+    let (path, global) = (worker.data().join(PATCH), worker.data().join("global"));
     remove(&worker.data().join(UNFINISHED))?;
-    if !exists(worker.options()) {
+    if !has_patch(worker.options()) {
         return Ok(());
     }
     let opened = || open(&path).map_err(Error::io("open", &path));

@@ -16,11 +16,12 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Row, SimpleQueryMessage};
 
 use super::doubt;
-use crate::limits::DIRECTORY_DEPTH_MAX;
+use crate::base::Error;
+use crate::base::limits::DIRECTORY_DEPTH_MAX;
 use crate::sql::Remote;
 use crate::sql::marker::{HIDDEN_MESSAGE, SWITCH};
-use crate::wal_reading::History;
-use crate::{Error, timelines};
+use crate::wal::timelines;
+use crate::wal::wal_reading::History;
 
 /// Version 17 can limit a transaction's time. A cache of the planner would only copy the files' bytes.
 const SETUP: &str = "SET enable_memoize = off; SET enable_material = off; \

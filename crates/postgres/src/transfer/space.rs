@@ -17,10 +17,13 @@ use super::copy::KIND;
 use super::source::{Session, Source};
 use super::worker::Worker;
 use super::{Transfers, Turn, listing};
-use crate::files::{remove, remove_tree, sync_dir};
-use crate::staging::Staging;
-use crate::tablespaces::{self, Tablespace};
-use crate::{Error, ServerOptions, room_at, timelines};
+use crate::base::files::{remove, remove_tree, sync_dir};
+use crate::base::staging::Staging;
+use crate::base::{Error, ServerOptions};
+use crate::datadir::disk_reserve::room_at;
+use crate::datadir::tablespaces;
+use crate::datadir::tablespaces::Tablespace;
+use crate::wal::timelines;
 
 /// ZFS and Btrfs, on which a file may take much less space than its size.
 const COMPRESSING: [u32; 2] = [0x2FC1_2FC1, 0x9123_683E];
@@ -59,7 +62,9 @@ impl Transfers {
         spec: DiskSpec,
     ) -> Result<Vec<Space>, Error> {
         let writer = match writer {
-            Some(dir) => Some((Session::open(dir).await?, tablespaces::of_server(dir).await?)),
+            Some(dir) => {
+                Some((Session::open(dir).await?, crate::sql::tablespaces::of_server(dir).await?))
+            }
             None => None,
         };
         let (session, places) = writer.unzip();
@@ -283,7 +288,9 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::{Directory, Install, examine, wal_directory};
+    use crate::base::install::Install;
+    use crate::datadir::contents::{Directory, examine};
+    use crate::datadir::wal_directory;
 
     const MB: u64 = 1 << 20;
 
@@ -295,7 +302,7 @@ mod tests {
     #[tokio::test]
     async fn a_deletion_frees_what_was_counted_and_leaves_what_others_need() {
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
-        let options = crate::home(Install::imagined(), None, dir.path());
+        let options = crate::restore::recovery::home(Install::imagined(), None, dir.path());
         let (data, wal) = (options.data_dir.clone(), dir.path().join("wal"));
         let original = dir.path().join("space");
         let own = original.join(tablespaces::own(&options) + "1");
@@ -328,7 +335,7 @@ mod tests {
     #[tokio::test]
     async fn only_a_copy_that_can_continue_outlasts_its_interruption() {
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
-        let options = crate::home(Install::imagined(), None, dir.path());
+        let options = crate::restore::recovery::home(Install::imagined(), None, dir.path());
         let held = Transfers::new(Arc::new(options.clone())).hold().await;
         for is_resumable in [false, true] {
             let staging = Staging::begin(&options.data_dir, KIND, None).unwrap();

@@ -11,7 +11,7 @@ use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use tokio::sync::{oneshot, watch};
 
 use super::{Transfers, Turn, doubt};
-use crate::{Error, ServerOptions, User};
+use crate::base::{Error, ServerOptions, User};
 
 /// What a patch or a copy does now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,0 +1,173 @@
+//! Finds in the log file why a server has ended. `lc_messages` translates its messages and their
+//! severities, but not the SQLSTATE and the kind of process in each line's prefix.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::Path;
+
+use crate::base::ServerOptions;
+use crate::base::limits::MISSED_TAIL_BYTES;
+use crate::datadir::conf;
+
+/// The processes whose errors can end the server, and that run no statements of clients.
+const OWN_PROCESSES: [&str; 4] = ["startup ", "postmaster ", "checkpointer ", "walwriter "];
+
+/// The English severities below `FATAL`.
+const SURVIVED: [&str; 3] = ["LOG:", "WARNING:", "ERROR:"];
+
+const SIGSEGV: &str = "11";
+
+/// A place in the server's log file.
+#[derive(Debug, Clone, Copy)]
+pub struct LogMark(u64);
+
+impl LogMark {
+    /// The present end.
+    pub fn now(options: &ServerOptions) -> Self {
+        Self(options.log_file.metadata().map_or(0, |it| it.len()))
+    }
+
+    /// Whether the content of a WAL record has ended the server since.
+    pub fn blames_record(self, options: &ServerOptions) -> bool {
+        let log = |from| tail(&options.log_file, from, MISSED_TAIL_BYTES);
+        let recent = log(0);
+        let startup = startup_process(&recent);
+        log(self.0).lines().any(|line| blames_record(line, startup))
+    }
+}
+
+/// The PID of the last startup process in a log. It logs a line whenever its stream of WAL ends.
+fn startup_process(log: &str) -> Option<&str> {
+    let is_its = |line: &&str| sqlstate(line).is_some() && conf::is_of(line, "startup ");
+    let (head, _) = log.lines().rfind(is_its)?.split_once("] ")?;
+    head.rsplit('[').next()
+}
+
+/// The last bytes that this run wrote to the log file; empty when it cannot be read.
+pub(crate) fn tail(log: &Path, from: u64, bytes: u64) -> String {
+    let read = || -> io::Result<Vec<u8>> {
+        let mut file = File::open(log)?;
+        let end = file.metadata()?.len();
+        // The file is shorter after a rotation.
+        let from = if from > end { 0 } else { from };
+        file.seek(SeekFrom::Start(from.max(end.saturating_sub(bytes))))?;
+        let mut found = Vec::new();
+        file.take(bytes).read_to_end(&mut found)?;
+        Ok(found)
+    };
+    String::from_utf8_lossy(&read().unwrap_or_default()).into_owned()
+}
+
+/// The last message of a log that explains why the server ended, from its severity on.
+pub(crate) fn reason(log: &str) -> Option<&str> {
+    let mut last_head = "";
+    let mut found = None;
+    for line in log.lines() {
+        // The details of a message repeat its prefix.
+        let head = line.split_once("] ").map_or(last_head, |(head, _)| head);
+        let is_first = std::mem::replace(&mut last_head, head) != head;
+        found = fatal(line).or_else(|| translated_error(line).filter(|_| is_first)).or(found);
+    }
+    found
+}
+
+/// An error of the server's own processes whose severity is in another language.
+fn translated_error(line: &str) -> Option<&str> {
+    let is_error =
+        !["00", "01"].iter().any(|class| sqlstate(line).unwrap_or("00").starts_with(class));
+    let (_, rest) = line.split_once("] ").filter(|_| is_error)?;
+    let message = OWN_PROCESSES.iter().find_map(|kind| rest.strip_prefix(kind))?;
+    (!SURVIVED.iter().any(|it| message.starts_with(it))).then_some(message)
+}
+
+/// PostgreSQL indents the further lines of a message, so a client cannot forge a prefix.
+fn sqlstate(line: &str) -> Option<&str> {
+    let prefix = line.split_once(" [").filter(|_| line.starts_with(|c: char| c.is_ascii_digit()));
+    prefix?.0.rsplit(' ').next().filter(|code| code.len() == "00000".len())
+}
+
+/// Only a fatal error of the server's own processes ends it, or any panic. Clients and walreceivers
+/// have fatal errors, too.
+fn fatal(line: &str) -> Option<&str> {
+    if let Some(at) = line.find("PANIC:") {
+        return Some(&line[at..]);
+    }
+    let at = line.find("FATAL:")?;
+    let head = &line[..at];
+    // Before the configuration is read a line has no prefix.
+    let ours = !head.contains("] ") || conf::ENDS_SERVER.iter().any(|kind| conf::is_of(head, kind));
+    ours.then(|| &line[at..])
+}
+
+/// Whether replay failed on the content of a WAL record, by an internal error or a wild pointer. A full
+/// disk, a lack of memory, a damaged page and a kill all have other lines.
+fn blames_record(line: &str, startup: Option<&str>) -> bool {
+    let Some(code) = sqlstate(line) else { return false };
+    // Every translation has "(PID 7)", and the signal as the next number.
+    let is_crash = line.split_once("(PID ").is_some_and(|(before, after)| {
+        let mut numbers = after.split(|c: char| !c.is_ascii_digit()).filter(|it| !it.is_empty());
+        let (pid, signal) = (numbers.next(), numbers.next());
+        let is_startup = before.ends_with(" startup process ") || pid.is_some() && pid == startup;
+        is_startup && signal == Some(SIGSEGV)
+    });
+    conf::is_of(line, "startup ") && code == "XX000" || conf::is_of(line, "postmaster ") && is_crash
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fault_of_the_host_is_not_blamed_on_a_record() {
+        let blames = |rest: &str| blames_record(&format!("2027-01-03 06:49:58.1 UTC {rest}"), None);
+        let ended = "00000 [5] postmaster LOG:  startup process (PID 7) was terminated by signal";
+        assert!(blames("XX000 [7] startup PANIK:  invalid max offset number"));
+        assert!(blames(&format!("{ended} 11: Segmentation fault")));
+        assert!(!blames(&format!("{ended} 9: Killed")));
+        assert!(!blames("53100 [7] startup FATAL:  could not extend file"));
+        assert!(!blames("XX001 [7] startup FATAL:  invalid page in block 3"));
+        assert!(!blames("XX000 [9] client backend u@d XX000 [7] startup ERROR:  x"));
+        assert!(!blames_record("\t2027-01-03 06:49:58.1 UTC XX000 [7] startup PANIC:  x", None));
+    }
+
+    #[test]
+    fn a_crash_of_replay_is_recognized_in_any_language() {
+        let startup = startup_process("2027-01-03 06:49:57.0 UTC 00000 [7] startup СООБЩЕНИЕ:  x");
+        for message in [
+            "LOG:  起動プロセス (PID 7)はシグナル11で終了しました: Segmentation fault",
+            "СООБЩЕНИЕ:  стартовый процесс (PID 7) был завершён по сигналу 11: Ошибка сегментирования",
+        ] {
+            let line = format!("2027-01-03 06:49:58.1 UTC 00000 [5] postmaster {message}");
+            assert!(blames_record(&line, startup));
+            assert!(!blames_record(&line, Some("8")), "another process has crashed");
+            assert!(!blames_record(&line.replace("11", "9"), startup));
+        }
+    }
+
+    #[test]
+    fn a_reason_is_found_in_any_language() {
+        let log = |lines: &[&str]| -> String {
+            lines.iter().flat_map(|rest| ["2027-01-03 06:49:58.1 UTC ", *rest, "\n"]).collect()
+        };
+        let russian = log(&[
+            "22023 [7] startup ВАЖНО:  восстановление прервано",
+            "22023 [7] startup ПОДСКАЗКА:  перезапустите сервер",
+            "57P03 [9] client backend u@d psql ВАЖНО:  система баз данных запускается",
+            "00000 [5] postmaster СООБЩЕНИЕ:  система БД выключена",
+        ]);
+        assert_eq!(reason(&russian), Some("ВАЖНО:  восстановление прервано"));
+        let survived = log(&["58P01 [7] startup LOG:  no file", "58P01 [7] startup HINT:  look"]);
+        assert_eq!(reason(&survived), None);
+    }
+
+    #[test]
+    fn a_clients_error_is_no_reason_for_an_exit() {
+        let line = |kind: &str| format!("2026-11-21 03:49:58.1 UTC [7] {kind} FATAL:  because");
+        assert_eq!(reason(&line("startup")), Some("FATAL:  because"));
+        assert_eq!(reason("FATAL:  could not load"), Some("FATAL:  could not load"));
+        assert_eq!(reason(&line("client backend u@d psql")), None);
+        assert_eq!(reason(&line("client backend u@d psql ERROR:  no \"] startup \"")), None);
+        assert_eq!(reason(&line("walreceiver")), None);
+        assert_eq!(reason("x [7] checkpointer PANIC:  disk"), Some("PANIC:  disk"));
+    }
+}

@@ -1,0 +1,38 @@
+//! The tablespaces of a server that is copied.
+
+use std::path::Path;
+
+use tokio_postgres::SimpleQueryMessage;
+
+use super::Remote;
+use crate::base::Error;
+use crate::datadir::tablespaces::Tablespace;
+
+const TABLESPACES: &str = "SELECT oid, pg_catalog.pg_tablespace_location(oid), EXISTS (\
+     SELECT FROM pg_catalog.pg_ls_dir(pg_catalog.concat('pg_tblspc/', oid), true, false) AS name \
+     WHERE pg_catalog.starts_with(name, 'quorate-tablespace-')) FROM pg_catalog.pg_tablespace";
+
+/// Lists the tablespaces of the server behind a socket.
+pub(crate) async fn of_server(conn_dir: &Path) -> Result<Vec<Tablespace>, Error> {
+    let source = Remote::connect(conn_dir, "quorate-clone").await?;
+    let answer = source.client.simple_query(TABLESPACES).await;
+    let answer = answer.map_err(|source| Error::Sql { action: "list its tablespaces", source })?;
+    let tablespace = |message| match message {
+        SimpleQueryMessage::Row(row) => Some(Tablespace {
+            link: row.get(0)?.into(),
+            place: row.get(1)?.into(),
+            shared: row.get(2) == Some("t"),
+        }),
+        _ => None,
+    };
+    // PostgreSQL's built-in tablespaces have no place of their own.
+    Ok(answer.into_iter().filter_map(tablespace).filter(|t| t.place.is_absolute()).collect())
+}
+
+/// Whether the server behind a socket has tablespaces outside of its data directory.
+///
+/// # Errors
+/// [`Error::Connect`], [`Error::Sql`].
+pub async fn has_tablespaces(conn_dir: &Path) -> Result<bool, Error> {
+    Ok(!of_server(conn_dir).await?.is_empty())
+}

@@ -26,5 +26,5 @@ pub use copy::{CopyError, copy_cursor};
 pub use error::Error;
 pub use login::Login;
 pub use pipeline::{Pipeline, Statement};
-pub use quorate_sql::TEXT_SETTINGS;
+pub use quorate_sql::{SessionSettings, TEXT_SETTINGS};
 pub use stream::{Event, Stream};

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use postgres_protocol::escape::escape_literal;
-use quorate_logical::{Connection, TEXT_SETTINGS};
+use quorate_logical::{Connection, SessionSettings, TEXT_SETTINGS};
 use serde::de::DeserializeOwned;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Config, NoTls};
@@ -20,27 +20,19 @@ pub(crate) const JUDGE: &str = "judge";
 /// The commit timestamp that `quorate.version` reads as "older than all".
 pub(crate) const ANCIENT: &str = "2000-01-01 12:00+00";
 
-/// Settings of the applier's sessions, which override those of the database.
-const SETTINGS: [(&str, &str); 16] = [
+/// What the applier's sessions have besides the [base](SessionSettings).
+const SETTINGS: [(&str, &str); 8] = [
     // A peer keeps each change until a commit set of this cluster holds it.
     ("synchronous_commit", "off"),
     // Users' triggers and foreign keys have already run in the peer.
     ("session_replication_role", "replica"),
-    ("role", "none"),
-    ("default_transaction_isolation", "read committed"),
-    ("default_transaction_read_only", "off"),
-    ("statement_timeout", "0"),
-    ("idle_session_timeout", "0"),
-    ("idle_in_transaction_session_timeout", "0"),
     ("client_connection_check_interval", "1s"),
-    ("standard_conforming_strings", "on"),
     ("array_nulls", "on"),
     // Plans stay prepared while small tables grow, so they must use indexes from the start.
     ("plan_cache_mode", "force_generic_plan"),
     ("enable_seqscan", "off"),
     ("enable_hashjoin", "off"),
     ("enable_mergejoin", "off"),
-    ("jit", "off"),
 ];
 
 /// Ends a former session with the same purpose, which may still hold a replication origin.
@@ -94,9 +86,9 @@ impl Home {
             ("application_name", &name),
             ("lock_timeout", &wait),
         ];
-        let mut db = Connection::local(&self.socket, &[&own[..], &SETTINGS].concat()).await?;
-        let since_17 = "SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'transaction_timeout'";
-        db.batch(since_17).await?;
+        let settings = SessionSettings::of_any_version().with(&SETTINGS).with(&own);
+        let mut db = Connection::local(&self.socket, &settings.parameters()).await?;
+        db.batch(&SessionSettings::newer_timeouts_off()).await?;
         let problem = single(db.query("SELECT quorate.code_problem()", &[]).await?);
         problem.map_or(Ok(db), |problem| Err(Error::Refused(problem)))
     }

@@ -1,4 +1,5 @@
-//! The one way in which features reach a PostgreSQL server as its client: this node's, or another.
+//! How features reach a PostgreSQL server as its client: this node's, or another. Sessions that are
+//! opened elsewhere take their [`SessionSettings`] from here too.
 //!
 //! ```text
 //! Conninfo ─┬─▶ Server ─▶ Session      statements, and values as JSON
@@ -26,5 +27,5 @@ pub use error::Error;
 pub use login::{Io, LoggedIn, LoginError, Trust, log_in, log_in_locally};
 pub use owner::{Owner, OwnerSession, Scan};
 pub use session::{Server, Session};
-pub use settings::{TEXT_SETTINGS, timeout_names};
+pub use settings::{SessionSettings, TEXT_SETTINGS, switches, timeout_names};
 pub use tls::unverified_tls;

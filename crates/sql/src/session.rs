@@ -3,7 +3,6 @@
 use std::pin::pin;
 
 use futures_util::{SinkExt, StreamExt};
-use postgres_protocol::escape::escape_literal;
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -13,19 +12,13 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::Error;
 use crate::limits::{CONNECT_WAIT, LOCK_PAUSE, LOCK_WAITS_MS};
-use crate::settings::{TEXT_SETTINGS, without_newer_timeouts};
+use crate::settings::{SessionSettings, TEXT_SETTINGS};
 
-const SETTINGS: [(&str, &str); 9] = [
+const SETTINGS: [(&str, &str); 3] = [
     ("synchronous_commit", "on"),
-    ("default_transaction_read_only", "off"),
-    ("default_transaction_isolation", "read committed"),
-    ("statement_timeout", "0"),
     ("lock_timeout", "30s"),
-    ("idle_in_transaction_session_timeout", "0"),
-    ("standard_conforming_strings", "on"),
     // A policy then causes an error, instead of hiding rows.
     ("row_security", "off"),
-    ("jit", "off"),
 ];
 
 /// Users' triggers leave Quorate's statements alone, and the log file gets no password.
@@ -112,14 +105,16 @@ impl Server {
             client,
             _connection: task,
         };
-        let set = |(name, value): &(&str, &str)| format!("SET {name} = {};", escape_literal(value));
-        let settings: String = TEXT_SETTINGS.iter().chain(&SETTINGS).map(set).collect();
-        session.batch(&(settings + TEMPORARY_LAST)).await?;
+        // The login to another server may get its rights from the setting `role`.
+        let settings = SessionSettings::of_any_version().without("role");
+        let settings = settings.with(&TEXT_SETTINGS).with(&SETTINGS).statements();
+        session.batch(&format!("{settings}; {TEMPORARY_LAST}")).await?;
         let about = "json_build_array(current_setting('server_version_num')::int / 10000,
                          current_setting('is_superuser')::boolean)";
         (session.major, session.is_superuser) = session.value(about, &[]).await?;
-        let as_superuser = if session.is_superuser { AS_SUPERUSER } else { "" };
-        session.batch(&(without_newer_timeouts(session.major) + as_superuser)).await?;
+        if session.is_superuser {
+            session.batch(AS_SUPERUSER).await?;
+        }
         Ok(session)
     }
 }

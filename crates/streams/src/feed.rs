@@ -23,20 +23,13 @@ use crate::token::{Tables, Token};
 /// Why a consumer cannot continue after a forced change of the lead.
 const AHEAD: &str = "its consumer has read commits that a forced change of the lead has lost";
 
-/// Settings of replication connections, which override those of the database.
-const SETTINGS: [(&str, &str); 11] = [
+/// What replication connections have besides the settings of the superuser's login.
+const SETTINGS: [(&str, &str); 4] = [
     ("replication", "database"),
     // A walsender must outwait a slow consumer. With 0, it would poll its socket after each row.
     ("wal_sender_timeout", "20d"),
-    ("role", "none"),
-    ("statement_timeout", "0"),
-    ("lock_timeout", "0"),
-    ("idle_session_timeout", "0"),
-    ("idle_in_transaction_session_timeout", "0"),
-    ("standard_conforming_strings", "on"),
     ("row_security", "off"),
     ("max_parallel_workers_per_gather", "0"),
-    ("jit", "off"),
 ];
 
 /// A stream on the writer's node.

@@ -15,7 +15,8 @@ use tokio_postgres::SimpleQueryMessage;
 
 use crate::base::files::{make, private_dir};
 use crate::base::limits::FETCH_CONNECT_SECONDS;
-use crate::base::{Error, PORT, ROLE, ServerOptions, tool};
+use crate::base::{Error, ServerOptions, tool};
+use crate::sql::Remote;
 use crate::wal::{controldata, timelines};
 
 /// The ending that `pg_receivewal` gives to incomplete segments.
@@ -33,15 +34,9 @@ pub fn copy_dir(options: &ServerOptions) -> PathBuf {
 /// # Errors
 /// [`Error::Connect`], [`Error::Sql`], [`Error::Unreadable`], [`Error::Timeout`].
 pub(crate) async fn writers_end(of: &ServerOptions) -> Result<Lsn, Error> {
-    let mut config = tokio_postgres::Config::new();
-    config.host_path(copy_dir(of)).port(PORT).user(ROLE).dbname("postgres");
-    config.application_name("quorate-past");
     let asked = async {
-        let (client, connection) =
-            config.connect(tokio_postgres::NoTls).await.map_err(Error::Connect)?;
-        let driver = tokio::spawn(connection);
-        let answer = client.simple_query("SELECT pg_catalog.pg_current_wal_flush_lsn()").await;
-        driver.abort();
+        let writer = Remote::connect(&copy_dir(of), "quorate-past").await?;
+        let answer = writer.client.simple_query("SELECT pg_current_wal_flush_lsn()").await;
         answer.map_err(|source| Error::Sql { action: "report the end of its WAL", source })
     };
     let after = Duration::from_secs(FETCH_CONNECT_SECONDS.into());

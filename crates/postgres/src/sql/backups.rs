@@ -2,6 +2,7 @@
 
 use quorate_core::Lsn;
 use quorate_core::backup::drill::Integrity;
+use quorate_sql::SessionSettings;
 
 use super::{Admin, is_true, literal, need, without_event_triggers};
 use crate::base::limits::AMCHECK_LINES_MAX;
@@ -55,7 +56,7 @@ impl Admin {
         command.arg(&self.options.run_dir).arg(format!("--port={PORT}"));
         command.arg(format!("--username={}", row.get(0).unwrap_or_default()));
         // Limits of roles and databases are meant for applications.
-        let unlimited = "-c default_transaction_read_only=off -c statement_timeout=0";
+        let unlimited = SessionSettings::of_version(self.options.install.major()).switches();
         let unlimited = format!("{unlimited} {}", without_event_triggers(&self.options));
         command.env("PGOPTIONS", unlimited).current_dir(&self.options.data_dir);
         // Warnings about collations come first, and would take the place of the damaged index.

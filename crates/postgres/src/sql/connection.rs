@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use quorate_sql::{SessionSettings, switches};
 use tokio::runtime::Handle;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{AsyncMessage, Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
@@ -21,28 +22,16 @@ use super::statement_log;
 use crate::base::limits::{CONNECT_TIMEOUT, FALLBACK_MAX, LOCK_WAIT, PROBE_TIMEOUT};
 use crate::base::{Error, PORT, ROLE, SUPERUSER, ServerOptions};
 
-/// Settings of each session. They take precedence over those of roles, databases and configuration
-/// files.
-const SETTINGS: [(&str, &str); 16] = [
+/// What the agent's sessions have besides the [base](SessionSettings).
+const SETTINGS: [(&str, &str); 7] = [
     ("search_path", "pg_catalog"),
-    ("role", "none"),
     ("synchronous_commit", "off"),
     // PostgreSQL reports by a warning that a commit stopped waiting for standbys.
     ("client_min_messages", "warning"),
-    // Standbys refuse `serializable`.
-    ("default_transaction_isolation", "read committed"),
-    ("default_transaction_read_only", "off"),
-    ("default_transaction_deferrable", "off"),
-    ("lock_timeout", "0"),
-    ("idle_session_timeout", "0"),
-    ("idle_in_transaction_session_timeout", "0"),
-    ("standard_conforming_strings", "on"),
     ("row_security", "on"),
     ("datestyle", "ISO"),
     ("local_preload_libraries", ""),
     ("default_table_access_method", "heap"),
-    // Compiling a query of the catalogs can take longer than its time limit.
-    ("jit", "off"),
 ];
 
 /// Keeps at most one connection. Concurrent callers get their own, unless it is [shared](Self::shared).
@@ -127,15 +116,13 @@ impl Superuser {
 impl Pool {
     pub(super) fn new(options: &Arc<ServerOptions>, superuser: &Superuser, bounded: bool) -> Self {
         let timeout = if bounded { PROBE_TIMEOUT.as_millis() } else { 0 };
-        let mut settings = vec![("statement_timeout", timeout.to_string())];
-        settings.extend(SETTINGS.map(|(name, value)| (name, value.to_owned())));
         let mut config = Config::new();
         config
             .host_path(&options.run_dir)
             .port(PORT)
             .application_name("quorate agent")
             .connect_timeout(CONNECT_TIMEOUT)
-            .options(switches(&settings));
+            .options(format!("-c statement_timeout={timeout}"));
         Self {
             options: Arc::clone(options),
             config,
@@ -187,8 +174,7 @@ impl Pool {
 
     /// Keeps a superuser's statements out of the log. For periodic checks that only read.
     pub(super) fn unlogged(mut self) -> Self {
-        let off = switches(&statement_log::OFF.map(|(name, value)| (name, value.to_owned())));
-        add_options(&mut self.config, &off);
+        add_options(&mut self.config, &switches(&statement_log::OFF));
         self
     }
 
@@ -204,9 +190,9 @@ impl Pool {
     /// The settings for the server's present version, which an upgrade changes.
     fn config(&self) -> Config {
         let mut config = self.config.clone();
-        if self.options.install.major() >= 17 {
-            add_options(&mut config, "-c transaction_timeout=0");
-        }
+        let base = SessionSettings::of_version(self.options.install.major()).with(&SETTINGS);
+        let own = self.config.get_options().unwrap_or_default();
+        config.options(format!("{} {own}", base.switches()));
         config
     }
 
@@ -489,13 +475,6 @@ pub(super) fn add_options(config: &mut Config, switches: &str) {
     config.options(all);
 }
 
-/// Formats settings as command-line switches, the form in which a client sends them.
-fn switches(settings: &[(&str, String)]) -> String {
-    let switch =
-        |(name, value): &(&str, String)| format!("-c {name}={}", value.replace(' ', "\\ "));
-    settings.iter().map(switch).collect::<Vec<_>>().join(" ")
-}
-
 /// Whether the server rejected this role in this database, so that another login may work.
 fn is_rejected(error: &Error) -> bool {
     let Error::Connect(source) = error else { return false };
@@ -545,10 +524,9 @@ impl Remote {
         config.host_path(dir).port(PORT).user(ROLE).dbname(DATABASE).application_name(application);
         let remote = Self::open(&config).await?;
         // The path to the other node does not forward settings from the login.
-        let settings = SETTINGS.iter().chain(&[("statement_timeout", "0")]);
-        let set = settings.filter(|(name, _)| *name != "local_preload_libraries");
-        let set: Vec<_> = set.map(|(name, value)| format!("SET {name} = '{value}'")).collect();
-        remote.client.batch_execute(&set.join("; ")).await.map_err(Error::Connect)?;
+        let settings = SessionSettings::of_any_version().with(&SETTINGS);
+        let statements = settings.without("local_preload_libraries").statements();
+        remote.client.batch_execute(&statements).await.map_err(Error::Connect)?;
         Ok(remote)
     }
 }
@@ -584,11 +562,5 @@ mod tests {
         ] {
             assert!(!is_rejection(&code, Some(routine)), "{code:?} {routine}");
         }
-    }
-
-    #[test]
-    fn settings_with_spaces_are_one_switch() {
-        let settings = [("a", "read committed".to_owned()), ("b", String::new())];
-        assert_eq!(switches(&settings), "-c a=read\\ committed -c b=");
     }
 }

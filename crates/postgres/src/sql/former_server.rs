@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use quorate_sql::SessionSettings;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::base::limits::{FORMER_ANSWER_MAX, FORMER_STOP_MAX, FORMER_STOP_POLL, FORMER_STOP_TELL};
@@ -71,8 +72,10 @@ impl FormerServer {
         command
             .envs(LOGIN_VARIABLES.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
         command.env("PGDATABASE", database).env("PGCLIENTENCODING", "UTF8");
-        let settings = "-c search_path=pg_catalog -c client_min_messages=error -c statement_timeout=0 \
-                        -c default_transaction_read_only=off";
+        let own = [("search_path", "pg_catalog"), ("client_min_messages", "error")];
+        // The operator's login may get its rights from the setting `role`.
+        let settings = SessionSettings::of_version(options.install.major()).without("role");
+        let settings = settings.with(&own).switches();
         let settings = format!("{settings} {}", crate::sql::without_event_triggers(options));
         command.env("PGOPTIONS", settings).env("PGAPPNAME", "quorate take-over");
         command.args(["-XAtqw1", "--set=ON_ERROR_STOP=1", "--file=-"]).current_dir("/");

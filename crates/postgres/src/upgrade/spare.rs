@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use quorate_core::Lsn;
+use quorate_sql::SessionSettings;
 
 use crate::base::files::{private_dir, read, remove_tree, replace, sync_dir, with_suffix};
 use crate::base::install::{Install, major_of};
@@ -292,6 +293,7 @@ pub async fn analyze(spare: &ServerOptions, superuser: &str) -> Result<(), Error
         .env("PGHOST", &spare.run_dir)
         .env("PGPORT", crate::base::PORT.to_string())
         .env("PGUSER", superuser);
-    command.env("PGOPTIONS", "-c statement_timeout=0").current_dir(&spare.data_dir);
+    let settings = SessionSettings::of_version(spare.install.major()).switches();
+    command.env("PGOPTIONS", settings).current_dir(&spare.data_dir);
     tool::run(command, None, |_| {}).await?.success("vacuumdb").map(drop)
 }

@@ -84,6 +84,7 @@ pub use process::postmaster_death::Lifeline;
 pub use process::server::{Mode, Server, Status};
 pub use process::supervisor::kill_leftovers;
 pub use process::work::{Patience, Work, last_segment_end};
+pub use quorate_wal::ServerState;
 pub use restore::fetched_wal::copy_dir;
 pub use restore::interrupted_restore;
 pub use restore::point_in_time::{RolledForward, Stage, roll_forward};
@@ -112,10 +113,12 @@ pub use transfer::rewind_cost::{WriterSizes, copy_is_quicker};
 pub use upgrade::rehearsal;
 pub use upgrade::spare;
 pub use upgrade::version_check;
-pub use wal::controldata::{ControlData, ends_with_shutdown, log_end, read as read_control_data};
+pub use wal::controldata::{
+    ControlData, read as read_control_data, read_by_program as ask_pg_controldata,
+};
 pub use wal::redo::asks_from;
 pub use wal::segment_beginning::stream_start;
-pub use wal::segment_reader::{open_segment, read_seam};
+pub use wal::sent_wal::{open_segment, read_seam};
 pub use wal::skipped_timelines::archive_skipped;
 pub use wal::staged_wal::StagedWal;
 pub use wal::stale_wal::{StaleWal, StreamRequest, clear_stale_wal};
@@ -124,4 +127,6 @@ pub use wal::timelines::{
     Position, begin as begin_timeline, history, keep as keep_log, newest_timeline, position_at,
     reserve as reserve_timelines, sends,
 };
+pub use wal::wal_dir::WalDir;
+pub use wal::wal_end::{ends_with_shutdown, log_end};
 pub use wal::wal_scan::{ReplayableWal, WalScan};

@@ -42,6 +42,7 @@ pub use worker::Step;
 use crate::base::procfs::DirId;
 use crate::base::{Error, ServerOptions, procfs};
 pub use crate::datadir::contents::has_patch;
+use crate::wal::wal_scan::first_record;
 
 /// Answers whether to leave out a rule or to fail at a step, and may act there.
 #[cfg(feature = "sabotage")]
@@ -110,7 +111,7 @@ impl Transfers {
     /// # Errors
     /// [`Error::Io`], [`Error::Doubt`].
     pub async fn own_timeline(&self) -> Result<TimelineId, Error> {
-        self.work(None, drop, |worker| Ok(own_wal::open(worker)?.1.history.timeline)).await
+        self.work(None, drop, |worker| Ok(own_wal::open(worker)?.1.history.lineage.timeline)).await
     }
 
     /// Where the local WAL has left the writer's, if it has. Reads one segment, and needs no replay.
@@ -124,7 +125,7 @@ impl Transfers {
             let (_, own) = own_wal::open(worker)?;
             let fork = own_wal::fork(&own, &source.history(own.history.segment_bytes)?);
             let Some(fork) = fork else { return Ok(None) };
-            Ok(own.record_from(fork)?.map(|_| fork))
+            Ok(first_record(own, fork)?.map(|_| fork))
         })
         .await
     }

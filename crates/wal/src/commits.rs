@@ -13,10 +13,7 @@ use crate::limits::RECORD_KEPT_MAX;
 use crate::origins::OriginCounter;
 use crate::{Event, Invalid, Reader, Record};
 
-/// `XLOG_PAGE_MAGIC` of PostgreSQL 15 to 18.
-const FORMATS: [u16; 4] = [0xD110, 0xD113, 0xD116, 0xD118];
-
-/// The last operation of transactions in these versions: `XLOG_XACT_INVALIDATIONS`.
+/// The last operation of transactions in all supported versions: `XLOG_XACT_INVALIDATIONS`.
 const LAST_OPERATION: u8 = 0x60;
 
 /// Reads consecutive WAL, in portions of any size.
@@ -86,7 +83,8 @@ impl CommitScanner {
         let _ = self.reader.push(bytes, &mut |record| match commit(&record) {
             Ok(commit) => {
                 if let Some(event) = &record.catalog
-                    && let Some((database, objects)) = self.definitions.after(event, record.magic)
+                    && let Some(format) = record.format
+                    && let Some((database, objects)) = self.definitions.after(event, format)
                     && let Some(Commit { end, xid, .. }) = commit
                 {
                     self.changes.push(DefinitionChange { end, xid, database, objects });
@@ -107,9 +105,6 @@ impl CommitScanner {
 
 fn commit(record: &Record) -> Result<Option<Commit>, &'static str> {
     const NO_ID: &str = "a commit without a transaction ID";
-    if !FORMATS.contains(&record.magic) {
-        return Err("the format of an unknown version of PostgreSQL");
-    }
     let xid = match (record.kind, &record.event) {
         (COMMIT, _) => record.xid,
         // The ID follows long lists, and the reader keeps only the beginning of a huge record.

@@ -1,38 +1,76 @@
-//! PostgreSQL's `global/pg_control`, as `pg_control.h` of versions 15 to 18 lays it out on 64-bit hosts.
+//! PostgreSQL's `global/pg_control`, in the layouts that [`Format`] lists.
 
-use std::ops::Range;
+use std::fmt;
 
 use quorate_core::limits::WAL_PAGE_BYTES;
 use quorate_core::{Lsn, TimelineId};
 
+use crate::Format;
 use crate::patch::PAGE_BYTES;
 use crate::reader::field;
 
+const SYSTEM_ID: usize = 0;
 const VERSION: usize = 8;
 const CATALOG_VERSION: usize = 12;
 const STATE: usize = 16;
 const CHECKPOINT: usize = 32;
+/// The copy of the checkpoint's record begins with this field.
 const REDO: usize = 40;
 const TIMELINE: usize = 48;
-const NEXT_XID: usize = 64;
-const MIN_RECOVERY: usize = 136;
-const MIN_RECOVERY_TIMELINE: usize = 144;
-const BACKUP_START: usize = 152;
-const PAGE_SIZE: usize = 216;
-const FILE_PAGES: usize = 220;
-const WAL_PAGE_SIZE: usize = 224;
-const SEGMENT_SIZE: usize = 228;
-/// The system identifier and the versions; the sizes, and whether pages have checksums.
-const IDENTITY: [Range<usize>; 2] = [0..16, 204..256];
 
-const SHUT_DOWN: u32 = 1;
-const SHUT_DOWN_IN_RECOVERY: u32 = 2;
-const SHUTTING_DOWN: u32 = 3;
-const IN_PRODUCTION: u32 = 6;
+/// `DBState`: what the server did when it last wrote the file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ServerState {
+    /// `initdb` has not finished.
+    StartingUp,
+    /// A primary was shut down cleanly.
+    ShutDown,
+    /// A standby was shut down cleanly.
+    ShutDownInRecovery,
+    /// A primary was writing its shutdown checkpoint.
+    ShuttingDown,
+    /// A primary was replaying its own WAL.
+    InCrashRecovery,
+    /// A standby was running.
+    InArchiveRecovery,
+    /// A primary was running.
+    InProduction,
+}
+
+impl ServerState {
+    /// All states, in the order of their numbers.
+    pub const ALL: [Self; 7] = [
+        Self::StartingUp,
+        Self::ShutDown,
+        Self::ShutDownInRecovery,
+        Self::ShuttingDown,
+        Self::InCrashRecovery,
+        Self::InArchiveRecovery,
+        Self::InProduction,
+    ];
+}
+
+/// As `pg_controldata` prints it.
+impl fmt::Display for ServerState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::StartingUp => "starting up",
+            Self::ShutDown => "shut down",
+            Self::ShutDownInRecovery => "shut down in recovery",
+            Self::ShuttingDown => "shutting down",
+            Self::InCrashRecovery => "in crash recovery",
+            Self::InArchiveRecovery => "in archive recovery",
+            Self::InProduction => "in production",
+        })
+    }
+}
 
 /// A control file of a known layout, with the right checksum.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ControlFile([u8; Self::BYTES]);
+pub struct ControlFile {
+    bytes: [u8; Self::BYTES],
+    format: &'static Format,
+}
 
 impl ControlFile {
     /// The part of the file that PostgreSQL may use. Zeros follow.
@@ -44,17 +82,21 @@ impl ControlFile {
 
     /// `None` for another layout or page size, and for a file that was read while it changed.
     pub fn parse(bytes: &[u8]) -> Option<Self> {
-        Self::with_any_page_size(bytes).filter(|this| {
-            u64::from(this.u32(PAGE_SIZE)) == PAGE_BYTES
-                && u64::from(this.u32(WAL_PAGE_SIZE)) == WAL_PAGE_BYTES
-        })
+        Self::with_any_page_size(bytes).filter(Self::has_usual_pages)
     }
 
-    /// The same for a reader of its checkpoint alone.
+    /// Whether the pages of tables and of WAL have the sizes that Quorate can read.
+    pub fn has_usual_pages(&self) -> bool {
+        u64::from(self.u32(self.format.control.page_size)) == PAGE_BYTES
+            && u64::from(self.u32(self.format.control.wal_page_size)) == WAL_PAGE_BYTES
+    }
+
+    /// As [`Self::parse`], for callers that read no pages.
     pub fn with_any_page_size(bytes: &[u8]) -> Option<Self> {
-        let this = Self(field(bytes, 0)?);
-        let place = this.checksum_place()?;
-        let is_known = crc32c::crc32c(&bytes[..place]) == this.u32(place)
+        let format = Format::of_control(u32::from_ne_bytes(field(bytes, VERSION)?))?;
+        let this = Self { bytes: field(bytes, 0)?, format };
+        let is_known = this.crc() == this.u32(format.control.crc)
+            && (this.u32(STATE) as usize) < ServerState::ALL.len()
             && this.segment_bytes().is_power_of_two()
             && this.file_pages() > 0;
         is_known.then_some(this)
@@ -62,12 +104,64 @@ impl ControlFile {
 
     /// The used part of the file.
     pub fn bytes(&self) -> &[u8] {
-        &self.0
+        &self.bytes
     }
 
     /// Whether the pages and the WAL of the two servers can be mixed.
     pub fn is_like(&self, other: &Self) -> bool {
-        IDENTITY.into_iter().all(|part| self.0[part.clone()] == other.0[part])
+        let layout = &self.format.control;
+        let identity = [SYSTEM_ID..STATE, layout.build..layout.checksum_version + 4];
+        identity.into_iter().all(|part| self.bytes[part.clone()] == other.bytes[part])
+    }
+
+    /// Identifies the database system, and is equal on every copy.
+    pub fn system_id(&self) -> u64 {
+        self.u64(SYSTEM_ID)
+    }
+
+    /// What the server did when it last wrote the file.
+    pub fn state(&self) -> ServerState {
+        ServerState::ALL[self.u32(STATE) as usize]
+    }
+
+    /// The position that replay must reach before the data is consistent, and its timeline. Zeros if
+    /// there is none.
+    pub fn min_recovery(&self) -> (TimelineId, Lsn) {
+        (
+            TimelineId(self.u32(self.format.control.min_recovery_timeline)),
+            Lsn(self.u64(self.format.control.min_recovery)),
+        )
+    }
+
+    /// The start of the base backup whose end replay has yet to reach. Zero if there is none.
+    pub fn backup_start(&self) -> Lsn {
+        Lsn(self.u64(self.format.control.backup_start))
+    }
+
+    /// 0 if pages have no checksums.
+    pub fn checksum_version(&self) -> u32 {
+        self.u32(self.format.control.checksum_version)
+    }
+
+    /// Whether the writer logs changes of hint bits.
+    pub fn wal_log_hints(&self) -> bool {
+        self.bytes[self.format.control.wal_log_hints] != 0
+    }
+
+    /// The counter with which unlogged indexes order their changes.
+    pub fn unlogged_counter(&self) -> Lsn {
+        Lsn(self.u64(self.format.control.unlogged_counter))
+    }
+
+    /// The first transaction whose commit time is known. 0 without `track_commit_timestamp`.
+    pub fn oldest_commit_time(&self) -> u32 {
+        self.u32(self.format.control.oldest_commit_time)
+    }
+
+    /// The writer's limits of connections, worker processes, WAL senders, prepared transactions, and
+    /// locks for each transaction.
+    pub fn limits(&self) -> [u32; 5] {
+        std::array::from_fn(|index| self.u32(self.format.control.limits + 4 * index))
     }
 
     /// The number in the names of tablespaces' directories.
@@ -92,35 +186,36 @@ impl ControlFile {
 
     /// The checkpoint's next transaction ID, with its epoch.
     pub fn next_xid(&self) -> u64 {
-        self.u64(NEXT_XID)
+        self.u64(REDO + self.format.checkpoint_next_xid)
     }
 
     /// The server has had WAL at least of this timeline, and up to this position.
     pub fn known_end(&self) -> (TimelineId, Lsn) {
-        let timeline = self.timeline().max(TimelineId(self.u32(MIN_RECOVERY_TIMELINE)));
-        (timeline, Lsn(self.u64(MIN_RECOVERY).max(self.u64(CHECKPOINT).saturating_add(1))))
+        let (timeline, needed) = self.min_recovery();
+        (self.timeline().max(timeline), needed.max(Lsn(self.checkpoint().0.saturating_add(1))))
     }
 
     /// Whether replay has yet to reach the end of a base backup.
     pub fn is_in_backup(&self) -> bool {
-        self.u64(BACKUP_START) != 0
+        self.backup_start() != Lsn(0)
     }
 
     /// Whether the server made the checkpoint as a primary. Only such a one clears the minimum recovery
     /// point of a promotion.
     pub fn is_own_checkpoint(&self) -> bool {
-        [SHUT_DOWN, SHUTTING_DOWN, IN_PRODUCTION].contains(&self.u32(STATE))
-            && self.u64(MIN_RECOVERY) == 0
+        use ServerState::{InProduction, ShutDown, ShuttingDown};
+        [ShutDown, ShuttingDown, InProduction].contains(&self.state())
+            && self.min_recovery().1 == Lsn(0)
     }
 
     /// Pages in each full file of a relation.
     pub fn file_pages(&self) -> u64 {
-        self.u32(FILE_PAGES).into()
+        self.u32(self.format.control.file_pages).into()
     }
 
     /// Bytes of a WAL segment.
     pub fn segment_bytes(&self) -> u64 {
-        self.u32(SEGMENT_SIZE).into()
+        self.u32(self.format.control.segment_size).into()
     }
 
     /// The file of a standby that replays from this checkpoint, and opens only at `end`. It claims a
@@ -128,18 +223,21 @@ impl ControlFile {
     #[must_use]
     pub fn opening_at(&self, timeline: TimelineId, end: Lsn) -> Self {
         let mut new = self.clone();
-        new.put(STATE, &SHUT_DOWN_IN_RECOVERY.to_ne_bytes());
-        new.put(MIN_RECOVERY, &end.0.to_ne_bytes());
-        new.put(MIN_RECOVERY_TIMELINE, &timeline.0.to_ne_bytes());
+        new.put(STATE, &(ServerState::ShutDownInRecovery as u32).to_ne_bytes());
+        new.put(new.format.control.min_recovery, &end.0.to_ne_bytes());
+        new.put(new.format.control.min_recovery_timeline, &timeline.0.to_ne_bytes());
         new
     }
 
     /// A primary's file, for tests.
     #[cfg(test)]
     pub(crate) fn sample(checkpoint: Lsn) -> Self {
-        let mut new = Self([0; Self::BYTES]);
-        let sizes = [(PAGE_SIZE, 8192), (FILE_PAGES, 100), (WAL_PAGE_SIZE, 8192)];
-        let others = [(VERSION, 1800), (STATE, IN_PRODUCTION), (SEGMENT_SIZE, 1 << 20)];
+        let mut new = Self { bytes: [0; Self::BYTES], format: Format::of(18) };
+        let layout = &new.format.control;
+        let sizes =
+            [(layout.page_size, 8192), (layout.file_pages, 100), (layout.wal_page_size, 8192)];
+        let state = ServerState::InProduction as u32;
+        let others = [(VERSION, layout.version), (STATE, state), (layout.segment_size, 1 << 20)];
         for (at, value) in sizes.into_iter().chain(others) {
             new.put(at, &value.to_ne_bytes());
         }
@@ -149,27 +247,21 @@ impl ControlFile {
     }
 
     fn put(&mut self, at: usize, value: &[u8]) {
-        self.0[at..at + value.len()].copy_from_slice(value);
-        if let Some(place) = self.checksum_place() {
-            let checksum = crc32c::crc32c(&self.0[..place]);
-            self.0[place..place + 4].copy_from_slice(&checksum.to_ne_bytes());
-        }
+        self.bytes[at..at + value.len()].copy_from_slice(value);
+        let (place, crc) = (self.format.control.crc, self.crc());
+        self.bytes[place..place + 4].copy_from_slice(&crc.to_ne_bytes());
     }
 
-    fn checksum_place(&self) -> Option<usize> {
-        match self.u32(VERSION) {
-            1300 | 1700 => Some(288),
-            1800 => Some(292),
-            _ => None,
-        }
+    fn crc(&self) -> u32 {
+        crc32c::crc32c(&self.bytes[..self.format.control.crc])
     }
 
     fn u32(&self, at: usize) -> u32 {
-        field(&self.0, at).map_or(0, u32::from_ne_bytes)
+        field(&self.bytes, at).map_or(0, u32::from_ne_bytes)
     }
 
     fn u64(&self, at: usize) -> u64 {
-        field(&self.0, at).map_or(0, u64::from_ne_bytes)
+        field(&self.bytes, at).map_or(0, u64::from_ne_bytes)
     }
 }
 
@@ -180,7 +272,7 @@ mod tests {
     #[test]
     fn another_page_size_allows_no_patch_but_has_a_checkpoint() {
         let mut file = ControlFile::sample(Lsn(7));
-        file.put(PAGE_SIZE, &32_768_u32.to_ne_bytes());
+        file.put(file.format.control.page_size, &32_768_u32.to_ne_bytes());
         assert_eq!(ControlFile::parse(file.bytes()), None);
         assert_eq!(ControlFile::with_any_page_size(file.bytes()).unwrap().checkpoint(), Lsn(7));
     }

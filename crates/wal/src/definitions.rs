@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use quorate_core::Lsn;
 
-use crate::event::MAGIC_18;
+use crate::Format;
 use crate::limits::{CHANGED_OBJECTS_MAX, FILE_MARKS, TEMPORARY_MAX};
 use crate::reader::field;
 
@@ -46,19 +46,8 @@ pub(crate) enum CatalogEvent {
 /// A `SharedInvalidationMessage`: its kind, its database, and an OID or a hash.
 pub(crate) type Invalidation = [u8; 16];
 
-/// The kinds of invalidations. Positive ones are a `SysCacheIdentifier` of PostgreSQL 15 to 17.
+/// The kind of a relation's invalidation. Positive kinds are caches, which [`Format`] lists.
 const RELATION: i8 = -2;
-const COLUMN: i8 = 7;
-const INDEX: i8 = 32;
-const FUNCTION: i8 = 45;
-const SEQUENCE: i8 = 59;
-const TYPE: i8 = 80;
-/// Support functions of indexes, casts, event triggers and operators.
-const UNNAMED_CODE: [i8; 4] = [5, 12, 26, 38];
-/// Foreign tables, partitioned tables and views.
-const WITHOUT_FILE: [i8; 3] = [31, 43, 58];
-/// PostgreSQL 18 has two more caches here, for extensions.
-const EXTENSIONS: i8 = 27;
 
 /// PostgreSQL's `FirstNormalObjectId`.
 const FIRST_USER_OID: u32 = 16_384;
@@ -93,7 +82,11 @@ impl Definitions {
     }
 
     /// The database and the objects of a [`DefinitionChange`], if the event is one.
-    pub(crate) fn after(&mut self, event: &CatalogEvent, magic: u16) -> Option<(u32, Vec<u32>)> {
+    pub(crate) fn after(
+        &mut self,
+        event: &CatalogEvent,
+        format: &Format,
+    ) -> Option<(u32, Vec<u32>)> {
         let (listed, is_permanent) = match event {
             CatalogEvent::File(number) => {
                 let (byte, bit) = mark(*number);
@@ -102,7 +95,7 @@ impl Definitions {
             }
             CatalogEvent::Unreadable => return Some((0, Vec::new())),
             CatalogEvent::Commit { invalidations, is_permanent } => {
-                (Listed::of(invalidations, magic), *is_permanent)
+                (Listed::of(invalidations, format), *is_permanent)
             }
         };
         let keys = listed.relations.iter().map(|oid| (listed.database, *oid));
@@ -139,32 +132,30 @@ impl Definitions {
 }
 
 impl Listed {
-    fn of(invalidations: &[Invalidation], magic: u16) -> Self {
+    fn of(invalidations: &[Invalidation], format: &Format) -> Self {
         let mut listed = Self::default();
         let mut indexes = BTreeSet::new();
+        let caches = &format.caches;
         for message in invalidations {
             let [database, value] =
                 [4, 8].map(|at| field(message, at).map_or(0, u32::from_ne_bytes));
-            let kind = match message[0].cast_signed() {
-                kind if magic >= MAGIC_18 && kind >= EXTENSIONS + 2 => kind - 2,
-                kind => kind,
-            };
+            let kind = message[0].cast_signed();
             let (set, oid) = match kind {
                 RELATION if value >= FIRST_USER_OID => (&mut listed.relations, value),
-                COLUMN => {
+                _ if kind == caches.column => {
                     let first_key = value ^ hash(CTID.cast_unsigned()).rotate_left(8);
                     (&mut listed.whole, unhash(first_key))
                 }
-                INDEX => (&mut indexes, unhash(value)),
-                SEQUENCE => {
+                _ if kind == caches.index => (&mut indexes, unhash(value)),
+                _ if kind == caches.sequence => {
                     listed.typeless.insert(unhash(value));
                     continue;
                 }
-                TYPE => (&mut listed.types, unhash(value)),
-                FUNCTION => (&mut listed.code, unhash(value)),
-                _ if UNNAMED_CODE.contains(&kind) => (&mut listed.code, 0),
+                _ if kind == caches.data_type => (&mut listed.types, unhash(value)),
+                _ if kind == caches.function => (&mut listed.code, unhash(value)),
+                _ if caches.unnamed_code.contains(&kind) => (&mut listed.code, 0),
                 _ => {
-                    listed.lacks_file |= WITHOUT_FILE.contains(&kind);
+                    listed.lacks_file |= caches.without_file.contains(&kind);
                     continue;
                 }
             };
@@ -212,6 +203,11 @@ mod tests {
     use super::*;
 
     const TABLE: u32 = 20_000;
+    const CACHES: crate::format::Caches = Format::ALL[0].caches;
+    const COLUMN: i8 = CACHES.column;
+    const INDEX: i8 = CACHES.index;
+    const SEQUENCE: i8 = CACHES.sequence;
+    const TYPE: i8 = CACHES.data_type;
 
     fn commit(list: &[(i8, u32)]) -> CatalogEvent {
         let message = |(kind, value): &(i8, u32)| {
@@ -225,8 +221,9 @@ mod tests {
 
     #[test]
     fn a_function_is_found_by_its_hash_in_each_version() {
-        for (kind, magic) in [(45, 0xD110), (47, MAGIC_18)] {
-            let found = Definitions::new().after(&commit(&[(kind, hash(70_001))]), magic);
+        for (kind, major) in [(45, 15), (47, 18), (47, 19)] {
+            let found =
+                Definitions::new().after(&commit(&[(kind, hash(70_001))]), Format::of(major));
             assert_eq!(found, Some((5, vec![70_001])));
         }
     }
@@ -246,7 +243,7 @@ mod tests {
         let counts = |types: &[u32]| {
             let mut list = temporary.concat();
             list.extend(types.iter().map(|oid| (TYPE, hash(*oid))));
-            Definitions::new().after(&commit(&list), 0xD110).is_some()
+            Definitions::new().after(&commit(&list), Format::of(15)).is_some()
         };
         assert!(!counts(&[]));
         for types in [&[TABLE - 9][..], &[index + 1, index + 2], &[sequence + 1, sequence + 2]] {
@@ -261,7 +258,7 @@ mod tests {
         let alter = commit(&[(RELATION, TABLE)]);
         let partition = commit(&[(RELATION, TABLE), (COLUMN, ctid), (43, 1)]);
         let mut definitions = Definitions::new();
-        let mut counts = |event| definitions.after(event, 0xD110).is_some();
+        let mut counts = |event| definitions.after(event, Format::of(15)).is_some();
         let file = CatalogEvent::File(TABLE);
         let events = [&alter, &create, &alter, &partition, &alter, &file, &create];
         assert_eq!(events.map(&mut counts), [true, false, false, true, true, false, true]);

@@ -57,7 +57,8 @@ fn read(raw: &Raw<'_>, effects: &mut Vec<Effect>) -> Option<()> {
     let mut data = pages(raw, effects)?;
     let effect = match event::kind(raw.bytes)? {
         event::SHUTDOWN | CHECKPOINT => {
-            Some(Effect::Checkpoint(u64::from_ne_bytes(data.skip(24)?.take()?)))
+            let next_xid = data.skip(raw.format?.checkpoint_next_xid)?.take()?;
+            Some(Effect::Checkpoint(u64::from_ne_bytes(next_xid)))
         }
         event::FILE_CREATE => {
             let (relation, fork) = (relation(&mut data)?, data.u32()?);

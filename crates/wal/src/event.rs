@@ -2,10 +2,10 @@
 
 use quorate_core::Lsn;
 
-use crate::Time;
 use crate::definitions::CatalogEvent;
 use crate::effect::{Relation, relation};
 use crate::reader::{CHECKSUM_AT, RECORD_HEADER, field, position};
+use crate::{Format, Time};
 
 /// What a record means for a restore.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -126,15 +126,12 @@ pub(crate) const GLOBAL: u32 = 1664;
 /// In the records of transactions and tables, this bit of the operation is a flag.
 pub(crate) const FLAG: u8 = 0x80;
 
-/// The pages of PostgreSQL 18 begin with this number, those of older versions with a lower one.
-pub(crate) const MAGIC_18: u16 = 0xD118;
-
 /// A complete record, as far as the reader kept it.
 pub(crate) struct Raw<'a> {
     pub(crate) bytes: &'a [u8],
     pub(crate) length: u64,
     pub(crate) at: u64,
-    pub(crate) magic: u16,
+    pub(crate) format: Option<&'static Format>,
     pub(crate) segment_bytes: u64,
 }
 
@@ -273,7 +270,7 @@ impl Raw<'_> {
             }
         }
         // Lists of files, of statistics and of invalidations.
-        let statistic = if self.magic >= MAGIC_18 { 16 } else { 12 };
+        let statistic = self.format?.statistic_bytes;
         for (_, bytes) in [(2, 12), (8, statistic), (3, 16)].into_iter().filter(|(b, _)| has(*b)) {
             let count = data.u32()? as usize;
             data.skip(count.checked_mul(bytes)?)?;
@@ -291,7 +288,7 @@ impl Raw<'_> {
         let has = |bit: u32| parts & (1 << bit) != 0;
         data.skip(if has(0) { 8 } else { 0 })?;
         // Lists of subtransactions, of files and of statistics.
-        let statistic = if self.magic >= MAGIC_18 { 16 } else { 12 };
+        let statistic = self.format?.statistic_bytes;
         for (_, bytes) in [(1, 4), (2, 12), (8, statistic)].into_iter().filter(|(b, _)| has(*b)) {
             let count = data.u32()? as usize;
             data.skip(count.checked_mul(bytes)?)?;

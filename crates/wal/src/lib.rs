@@ -12,7 +12,8 @@
 //!
 //! So Quorate reads the WAL first, and gives PostgreSQL a position. [`Reader`] turns bytes into
 //! [`Record`]s, and [`Search`] picks the [`Stop`]. Both know only the few kinds of records that
-//! matter for that, whose layout is that of `xlogrecord.h` and `xact.h` in PostgreSQL 15 to 18.
+//! matter for that, whose layout is that of `xlogrecord.h` and `xact.h`. [`Format`] has what
+//! differs between major versions.
 
 mod commits;
 mod control_file;
@@ -20,6 +21,7 @@ mod definitions;
 mod early;
 mod effect;
 mod event;
+mod format;
 pub mod limits;
 mod origins;
 mod part_list;
@@ -34,11 +36,12 @@ pub mod tail;
 mod time;
 
 pub use commits::CommitScanner;
-pub use control_file::ControlFile;
+pub use control_file::{ControlFile, ServerState};
 pub use definitions::DefinitionChange;
 pub use early::{Advance, Boundary};
 pub use effect::{Effect, Relation};
 pub use event::{Event, Mapping, Outcome, Patch, Row, Transaction};
+pub use format::Format;
 pub use reader::{Invalid, Reader, Record};
 pub use search::{Dropping, Found, Goal, NewTablespace, Search, Searched, Stop};
 pub use slot_state::SlotState;

@@ -74,7 +74,7 @@ mod tests {
     fn accepts(list: &[&[u8]], payload: u64) -> bool {
         let bytes = [&[0; RECORD_HEADER][..], &list.concat()].concat();
         let length = bytes.len() as u64 + payload;
-        is_well_formed(&Raw { bytes: &bytes, length, at: 0, magic: 0, segment_bytes: 0 })
+        is_well_formed(&Raw { bytes: &bytes, length, at: 0, format: None, segment_bytes: 0 })
     }
 
     #[test]

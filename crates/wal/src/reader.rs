@@ -12,6 +12,7 @@ use std::ops::ControlFlow;
 use quorate_core::Lsn;
 use quorate_core::limits::WAL_PAGE_BYTES;
 
+use crate::Format;
 use crate::definitions::CatalogEvent;
 use crate::effect::{self, Effect, PARTS_BYTES_MAX};
 use crate::event::{self, Event, Kind, Raw};
@@ -22,12 +23,14 @@ pub(crate) const RECORD_HEADER: usize = 24;
 pub(crate) const CHECKSUM_AT: usize = 20;
 pub(crate) const ALIGN: u64 = 8;
 
-/// Flags of a page: it begins with the rest of a record; the writer crashed before it wrote that rest.
+/// The flag of a page that begins with the rest of a record.
 pub(crate) const CONTINUES: u16 = 0x0001;
-pub(crate) const OVERWRITES: u16 = 0x0008;
 
 /// The problem of a page that was never written, or that a recycled segment still holds.
 pub(crate) const OTHER_PAGE: &str = "a page of another position";
+
+/// The problem of a page whose version has no [`Format`].
+const UNKNOWN_VERSION: &str = "the format of an unknown version of PostgreSQL";
 
 /// A complete record with the right checksum.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -45,8 +48,8 @@ pub struct Record {
     /// What it does to files. Empty unless the reader is [`Reader::with_effects`].
     pub effects: Vec<Effect>,
     pub(crate) kind: Kind,
-    /// The version of the WAL's format.
-    pub(crate) magic: u16,
+    /// `None` if the reader has begun within this record's page.
+    pub(crate) format: Option<&'static Format>,
     pub(crate) catalog: Option<CatalogEvent>,
     /// Whether it is a commit that waits for its replay on standbys.
     pub(crate) awaits_replay: bool,
@@ -57,6 +60,11 @@ impl Record {
     /// `wal_level = logical` each change of a catalog.
     pub fn may_remove_rows(&self) -> bool {
         self.kind.0 == event::HEAP2_REWRITE.0
+    }
+
+    /// Whether it is the checkpoint with which a primary shuts down.
+    pub fn is_shutdown_checkpoint(&self) -> bool {
+        self.kind == event::SHUTDOWN
     }
 }
 
@@ -70,6 +78,13 @@ pub struct Invalid {
     pub problem: &'static str,
 }
 
+impl Invalid {
+    /// Whether a page's header is the problem, and says nothing against the bytes before it.
+    pub fn is_missing_page(&self) -> bool {
+        [OTHER_PAGE, UNKNOWN_VERSION].contains(&self.problem)
+    }
+}
+
 /// Reads consecutive WAL, in portions of any size.
 #[derive(Debug)]
 pub struct Reader {
@@ -81,8 +96,8 @@ pub struct Reader {
     /// The bytes before this position are padding.
     resume: u64,
     page_header: Vec<u8>,
-    /// The version of the WAL's format, from the last page.
-    magic: u16,
+    /// That of the last page.
+    format: Option<&'static Format>,
     /// Bytes that remain of a record that began before the first segment. `None` until the first
     /// page's header is read.
     inherited: Option<u64>,
@@ -137,7 +152,7 @@ impl Reader {
             at: from.0 - from.0 % segment_bytes,
             resume: 0,
             page_header: Vec::new(),
-            magic: 0,
+            format: None,
             inherited: None,
             last: None,
             record: Unfinished::default(),
@@ -152,7 +167,7 @@ impl Reader {
     }
 
     /// The same, but the first byte to push is that of the page of `from`.
-    pub(crate) fn from_page(from: Lsn, segment_bytes: u64) -> Self {
+    pub fn from_page(from: Lsn, segment_bytes: u64) -> Self {
         Self { at: from.0 - from.0 % WAL_PAGE_BYTES, ..Self::new(from, segment_bytes) }
     }
 
@@ -223,16 +238,18 @@ impl Reader {
 
     fn begin_page(&mut self, page: u64) -> Result<(), Invalid> {
         let header = &self.page_header;
-        self.magic = field(header, 0).map_or(0, u16::from_ne_bytes);
+        let magic = field(header, 0).map_or(0, u16::from_ne_bytes);
         let flags = field(header, 2).map_or(0, u16::from_ne_bytes);
         let address = field(header, 8).map_or(0, u64::from_ne_bytes);
         let rest = field(header, 16).map_or(0, u32::from_ne_bytes);
         self.page_header.clear();
         let invalid = |problem| Err(Invalid { at: Lsn(page), problem });
-        if self.magic == 0 || address != page {
+        if magic == 0 || address != page {
             return invalid(OTHER_PAGE);
         }
-        if flags & OVERWRITES != 0 {
+        let Some(format) = Format::of_page(magic) else { return invalid(UNKNOWN_VERSION) };
+        self.format = Some(format);
+        if flags & format.overwrites != 0 {
             (self.record.read, self.inherited) = (0, Some(0));
         }
         let rest = if flags & CONTINUES == 0 { 0 } else { u64::from(rest) };
@@ -270,13 +287,26 @@ impl Reader {
         {
             record.kept.extend_from_slice(part);
         }
-        if record.read < HEADER {
-            return Ok(None);
+        if in_header {
+            self.check_header()?;
         }
-        if record.length() < HEADER {
-            return Err(Invalid { at: Lsn(record.at), problem: "no record" });
+        let is_complete = self.record.read >= self.record.length().max(HEADER);
+        if is_complete { self.finish_record().map(Some) } else { Ok(None) }
+    }
+
+    /// Checks each field as early as PostgreSQL does. Otherwise the older content of a recycled
+    /// segment would pass for the beginning of a record, up to the end of its page.
+    fn check_header(&self) -> Result<(), Invalid> {
+        let Unfinished { at, ref kept, .. } = self.record;
+        let invalid = |problem| Err(Invalid { at: Lsn(at), problem });
+        if field(kept, 0).is_some_and(|length| u32::from_ne_bytes(length) < RECORD_HEADER as u32) {
+            return invalid("no record");
         }
-        if record.read < record.length() { Ok(None) } else { self.finish_record().map(Some) }
+        let is_whole = kept.len() >= RECORD_HEADER;
+        if is_whole && self.last.is_some_and(|last| last != self.record.previous()) {
+            return invalid("a record that does not follow the last one");
+        }
+        Ok(())
     }
 
     fn finish_record(&mut self) -> Result<Record, Invalid> {
@@ -286,24 +316,21 @@ impl Reader {
         if field(kept, CHECKSUM_AT) != Some(whole.to_ne_bytes()) {
             return invalid("a record with a wrong checksum");
         }
-        let previous = field(kept, 8).map_or(0, u64::from_ne_bytes);
-        if self.last.replace(at).is_some_and(|last| last != previous) {
-            return invalid("a record that does not follow the last one");
-        }
+        self.last = Some(at);
         let unit = if event::is_switch(kept) { self.segment_bytes } else { ALIGN };
         self.resume = self.at.next_multiple_of(unit);
-        let (magic, segment_bytes) = (self.magic, self.segment_bytes);
-        let raw = Raw { bytes: kept, length, at, magic, segment_bytes };
+        let format = self.format;
+        let raw = Raw { bytes: kept, length, at, format, segment_bytes: self.segment_bytes };
         if self.checks_parts && !crate::part_list::is_well_formed(&raw) {
             return invalid("a record with a malformed list of parts");
         }
         let record = Record {
             at: Lsn(at),
             end: Lsn(self.resume),
-            previous: Lsn(previous),
+            previous: Lsn(self.record.previous()),
             xid: field(kept, 4).map_or(0, u32::from_ne_bytes),
             kind: event::kind(kept).unwrap_or_default(),
-            magic,
+            format,
             event: event::decode(&raw),
             effects: if self.decodes_effects { effect::decode(&raw) } else { Vec::new() },
             catalog: event::catalog_event(&raw),
@@ -318,6 +345,11 @@ impl Unfinished {
     /// The record's length, which is always on its first page.
     fn length(&self) -> u64 {
         field(&self.kept, 0).map_or(0, u32::from_ne_bytes).into()
+    }
+
+    /// Where the record before it begins.
+    fn previous(&self) -> u64 {
+        field(&self.kept, 8).map_or(0, u64::from_ne_bytes)
     }
 }
 
@@ -358,6 +390,45 @@ mod tests {
         wal.crash_in_a_record();
         let second = wal.filler(10);
         assert_eq!(read(wal.bytes(), wal.begin(), 100), (vec![first, second], None));
+    }
+
+    /// These are the flags of `xlog_internal.h`. The other one has another meaning, or none.
+    #[test]
+    fn each_version_has_its_own_flag_for_a_record_that_a_crash_cut_short() {
+        for (major, flag, other) in [(15, 8, 4), (18, 8, 4), (19, 4, 8)] {
+            for (flags, is_skipped) in [(flag, true), (other, false)] {
+                let mut wal = Sample::of(Format::of(major));
+                wal.filler(10);
+                wal.crash_with_flags(flags);
+                wal.filler(10);
+                let (seen, _) = read(wal.bytes(), wal.begin(), 100);
+                assert_eq!(seen.len() == 2, is_skipped, "{major} {flags}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_checkpoint_has_its_next_transaction_where_its_version_puts_it() {
+        for (major, offset) in [(15, 24), (18, 24), (19, 32)] {
+            let mut wal = Sample::of(Format::of(major));
+            let mut checkpoint = [1; 96];
+            checkpoint[offset..offset + 8].copy_from_slice(&777_u64.to_ne_bytes());
+            wal.record(event::SHUTDOWN, 0, &[], &checkpoint);
+            let mut effects = Vec::new();
+            let mut see = |record: Record| {
+                effects = record.effects;
+                ControlFlow::Continue(())
+            };
+            let _ = Reader::with_effects(wal.begin(), SEGMENT).push(wal.bytes(), &mut see).unwrap();
+            assert_eq!(effects, [Effect::Checkpoint(777)], "{major}");
+        }
+    }
+
+    #[test]
+    fn the_wal_ends_at_bytes_that_only_look_like_a_long_record() {
+        let (wal, records) = written(&[10]);
+        let bytes = [wal.bytes(), &[0x11; 2 * WAL_PAGE_BYTES as usize]].concat();
+        assert_eq!(read(&bytes, wal.begin(), 4096).1.map(|it| it.at), Some(records[0].1));
     }
 
     #[test]

@@ -6,8 +6,8 @@ use quorate_core::Lsn;
 use quorate_core::limits::WAL_PAGE_BYTES;
 
 use crate::event::{self, Kind};
-use crate::reader::{ALIGN, CONTINUES, OVERWRITES, RECORD_HEADER, page_header_bytes};
-use crate::{Patch, Reader, Record, Time};
+use crate::reader::{ALIGN, CONTINUES, RECORD_HEADER, page_header_bytes};
+use crate::{Format, Patch, Reader, Record, Time};
 
 /// Bytes of a sample's segment.
 pub const SEGMENT: u64 = 1 << 20;
@@ -16,18 +16,30 @@ pub const SEGMENT: u64 = 1 << 20;
 pub type Span = (Lsn, Lsn);
 
 /// WAL from the beginning of segment 1 on. A clone continues as another timeline does.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct Sample {
+    format: &'static Format,
     bytes: Vec<u8>,
     last: u64,
     /// Flags of the next page.
     flags: u16,
 }
 
+impl Default for Sample {
+    fn default() -> Self {
+        Self::of(&Format::ALL[0])
+    }
+}
+
 impl Sample {
-    /// WAL without a record.
+    /// WAL of the oldest version, without a record.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// WAL of any version, without a record.
+    pub fn of(format: &'static Format) -> Self {
+        Self { format, bytes: Vec::new(), last: 0, flags: 0 }
     }
 
     /// The position of the first byte.
@@ -126,10 +138,15 @@ impl Sample {
 
     /// The first page of a record whose rest a crash lost.
     pub fn crash_in_a_record(&mut self) {
+        self.crash_with_flags(self.format.overwrites);
+    }
+
+    /// `flags` are those of the page after the crash.
+    pub(crate) fn crash_with_flags(&mut self, flags: u16) {
         let last = self.last;
         let (at, _) = self.filler(3 * WAL_PAGE_BYTES as usize);
         self.bytes.truncate((at.0.next_multiple_of(WAL_PAGE_BYTES) - SEGMENT) as usize);
-        (self.last, self.flags) = (last, OVERWRITES);
+        (self.last, self.flags) = (last, flags);
     }
 
     /// A record with references to pages, and the data of its operation.
@@ -170,7 +187,8 @@ impl Sample {
             return;
         }
         let flags = std::mem::take(&mut self.flags) | if rest > 0 { CONTINUES } else { 0 };
-        let (magic, flags, timeline) = (0xD110_u16.to_ne_bytes(), flags.to_ne_bytes(), [0; 4]);
+        let (magic, flags, timeline) =
+            (self.format.page_magic.to_ne_bytes(), flags.to_ne_bytes(), [0; 4]);
         let (address, rest) = (page.to_ne_bytes(), rest.to_ne_bytes());
         let mut header = [&magic[..], &flags, &timeline, &address, &rest].concat();
         header.resize(page_header_bytes(page, SEGMENT) as usize, 0);

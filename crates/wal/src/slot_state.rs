@@ -1,4 +1,4 @@
-//! Reads a replication slot's state file: `ReplicationSlotOnDisk` of PostgreSQL 15 to 18.
+//! Reads a replication slot's state file: `ReplicationSlotOnDisk` of PostgreSQL 15 to 19.
 
 use quorate_core::Lsn;
 use quorate_core::slots::anchor::Horizon;
@@ -12,7 +12,7 @@ const MAGIC: u32 = 0x0105_1CA1;
 pub struct SlotState {
     /// The slot's positions.
     pub at: Horizon,
-    /// Where `two_phase` was turned on. Only PostgreSQL 18 shows this in SQL.
+    /// Where `two_phase` was turned on. PostgreSQL shows this in SQL from version 18 on.
     pub two_phase_at: Lsn,
 }
 

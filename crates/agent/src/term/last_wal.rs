@@ -13,7 +13,7 @@ use quorate_core::backup::Lineage;
 use quorate_core::candidates::planned_successor;
 use quorate_core::{Lsn, NodeId, Term};
 use quorate_link::clock;
-use quorate_postgres::{Mode, Promoted, WalScan};
+use quorate_postgres::{Mode, Promoted, WalDir, WalScan};
 use quorate_replication::LastWal;
 use tokio::time::{sleep, timeout};
 
@@ -61,7 +61,7 @@ async fn stop_and_send(
     let from = before.apply.max(promoted.fork_lsn);
     let (options, history) =
         (Arc::clone(&database.options), Lineage { timeline, forks: Vec::new() });
-    let scan = WalScan::new(options.data_dir.join("pg_wal"), history, from, segment_bytes);
+    let scan = WalScan::new(WalDir::of_data(&options.data_dir, history, segment_bytes), from);
     let tunnels = aggregator.handover.announce(term);
     let (_, scan) =
         tokio::join!(database.server.stop(Mode::Immediate), read_to(scan, before.flush));

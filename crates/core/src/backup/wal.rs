@@ -72,6 +72,20 @@ impl Lineage {
         Ok(Self { timeline, forks })
     }
 
+    /// The files that can have this history's WAL at a position, in the order in which replay tries
+    /// them, each with the position up to which it counts.
+    ///
+    /// The first one is that of the newest timeline that has begun in the segment, and has all of the
+    /// segment. An ancestor's file has it only up to the fork.
+    pub fn files_at(&self, at: Lsn, segment_bytes: u64) -> impl Iterator<Item = (Segment, Lsn)> {
+        let number = at.0 / segment_bytes;
+        let ended = self.forks.partition_point(|(_, end)| end.0 / segment_bytes <= number);
+        let newest = self.forks.get(ended).copied().unwrap_or((self.timeline, Lsn(u64::MAX)));
+        let ancestors = self.forks[..ended].iter().rev().take_while(move |(_, end)| at < *end);
+        let all = std::iter::once(newest).chain(ancestors.copied());
+        all.map(move |(timeline, end)| (Segment { timeline, number }, end))
+    }
+
     /// Whether a position of a timeline is part of this history.
     pub fn holds(&self, timeline: TimelineId, lsn: Lsn) -> bool {
         timeline == self.timeline
@@ -154,9 +168,9 @@ impl Wal {
     /// Which timeline's file PostgreSQL reads for a segment number on this history: the newest timeline's
     /// that has begun there. That file has all of the segment, the ancestors' part included.
     pub fn file_for(lineage: &Lineage, number: u64, segment_bytes: u64) -> Segment {
-        let ended = lineage.forks.partition_point(|(_, end)| end.0 / segment_bytes <= number);
-        let timeline = lineage.forks.get(ended).map_or(lineage.timeline, |(ancestor, _)| *ancestor);
-        Segment { timeline, number }
+        let begin = Lsn(number.saturating_mul(segment_bytes));
+        let newest = lineage.files_at(begin, segment_bytes).next();
+        newest.map_or(Segment { timeline: lineage.timeline, number }, |(segment, _)| segment)
     }
 
     /// The end of the newest WAL of a timeline; `None` when there is none of it.

@@ -192,6 +192,15 @@ pub(crate) fn remove_tree(path: &Path) -> Result<(), Error> {
     }
 }
 
+/// Runs work that blocks on the files below `dir`, on a thread that may.
+pub(crate) async fn blocking<T: Send + 'static>(
+    dir: &Path,
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|lost| Error::io("finish the work in", dir)(lost.into()))?
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

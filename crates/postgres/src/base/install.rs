@@ -25,8 +25,7 @@ impl Clone for Install {
 }
 
 /// The programs that Quorate runs.
-const TOOLS: [&str; 6] =
-    ["postgres", "initdb", "pg_basebackup", "pg_rewind", "pg_controldata", "pg_waldump"];
+const TOOLS: [&str; 5] = ["postgres", "initdb", "pg_basebackup", "pg_rewind", "pg_controldata"];
 
 impl Install {
     /// Uses the PostgreSQL in the named directory, or else the newest supported one of this host.
@@ -203,7 +202,7 @@ mod tests {
         assert!(err.hint().contains("postgresql-15"));
         fake(dir.path(), "14.2", &TOOLS);
         let err = Install::find(Some(dir.path())).unwrap_err();
-        assert!(err.to_string().contains("versions 15 to 18"), "{err}");
+        assert!(err.to_string().contains("versions 15 to 19"), "{err}");
         assert!(Install::find(Some(Path::new("/nonexistent"))).is_err());
     }
 

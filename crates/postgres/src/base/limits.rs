@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use quorate_wal::Format;
+
 /// Longest unix socket path in bytes: `sun_path` holds 108 with the closing zero.
 pub const SOCKET_PATH_MAX: usize = 107;
 
@@ -22,10 +24,10 @@ pub const PATCH_SPARE_BYTES: u64 = 16 << 20;
 pub const BOOKMARK_WAIT: Duration = Duration::from_secs(2);
 
 /// Oldest supported major version: it has the role `pg_checkpoint`, and only fast promotion.
-pub const VERSION_MIN: u32 = 15;
+pub const VERSION_MIN: u32 = Format::ALL[0].major;
 
-/// Newest supported major version: the newest one that Quorate is tested with.
-pub const VERSION_MAX: u32 = 18;
+/// Newest supported major version: the newest one whose files Quorate can read.
+pub const VERSION_MAX: u32 = Format::ALL[Format::ALL.len() - 1].major;
 
 /// After this time an immediate stop kills all processes: a stopped or stuck postmaster ignores
 /// signals.
@@ -146,9 +148,6 @@ pub const FETCH_CONNECT_SECONDS: u32 = 10;
 
 /// Attempts to fetch that WAL: a node learns of a new writer within a second.
 pub const FETCH_TRIES: usize = 4;
-
-/// Bytes of a WAL file that are read at once to look for a moment.
-pub const WAL_CHUNK: usize = 128 * 1024;
 
 /// Pause between two tries.
 pub const FETCH_PAUSE: Duration = Duration::from_secs(1);

@@ -23,6 +23,7 @@ use crate::base::files::{Opened, private_dir, read, remove, remove_tree, replace
 use crate::base::{Error, ServerOptions};
 use crate::wal::controldata;
 use crate::wal::controldata::ControlData;
+use crate::wal::wal_end::log_end;
 
 /// The links, in each database's directory. Base backups, `pg_rewind` and `pg_checksums` skip names
 /// that begin with `pgsql_tmp`.
@@ -43,7 +44,7 @@ const UNUSED_COUNTER: Lsn = Lsn(1000);
 /// # Errors
 /// [`Error::Io`]. The tables will be empty then.
 pub async fn keep(options: &ServerOptions, control: &ControlData) -> Result<(), Error> {
-    let is_clean = control.state == "shut down";
+    let is_clean = control.state == quorate_wal::ServerState::ShutDown;
     if !is_clean && kept_end(options).is_some() {
         return Ok(());
     }
@@ -56,10 +57,7 @@ pub async fn keep(options: &ServerOptions, control: &ControlData) -> Result<(), 
         return Ok(());
     }
     // `quorate recover` may have added a later writer's WAL from the archive.
-    if controldata::log_end(options, control)
-        .await?
-        .is_some_and(|(timeline, _)| timeline != control.timeline)
-    {
+    if log_end(options, control).await?.is_some_and(|(timeline, _)| timeline != control.timeline) {
         return Ok(());
     }
     let linked = with_files(options, link_all).await?;
@@ -141,7 +139,7 @@ fn rename_list(options: &ServerOptions, from: &str, to: &str) -> Result<(), Erro
 }
 
 async fn wal_end(options: &ServerOptions, control: &ControlData) -> Result<String, Error> {
-    let end = controldata::log_end(options, control).await?;
+    let end = log_end(options, control).await?;
     let unknown = Error::Unreadable { what: "the end of the WAL", value: "not found".to_owned() };
     end.map(|(timeline, lsn)| format!("{timeline} {lsn}")).ok_or(unknown)
 }

@@ -92,8 +92,8 @@ pub async fn roll_forward(
         later.lacks = Some("no writer is available to report its current WAL position".to_owned());
     }
     // WAL that was not fetched is read from the standby's directory.
-    let (fetched, own) = (log_dir(into), of.data_dir.join("pg_wal"));
-    let wal = WalFiles { fetched, own, segment_bytes: controldata::read(of).await?.segment_bytes };
+    let segment_bytes = controldata::read(of).await?.segment_bytes;
+    let wal = WalFiles::open(of, log_dir(into), later.timeline, segment_bytes)?;
     let searched = wal.search(span.goal(target), span.replayed)?;
     let stop = stop(target, &searched, later.lacks).or_else(|refusal| {
         remove_tree(into)?;

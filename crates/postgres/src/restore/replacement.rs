@@ -53,7 +53,7 @@ pub async fn seal(node: &ServerOptions) -> Result<TimelineId, Error> {
     let restored = server(node);
     recovery::control(&restored, "stop").await?;
     let control = controldata::read(&restored).await?;
-    if control.state != "shut down" {
+    if control.state != quorate_wal::ServerState::ShutDown {
         let reason = format!("the restored server is in the state \"{}\"", control.state);
         return Err(Error::Past { reason, hint: "Restore again." });
     }

@@ -27,7 +27,7 @@ pub(super) fn own_control(options: &ServerOptions) -> Option<ControlFile> {
     if options.data_dir.join("backup_label").try_exists().unwrap_or(true) {
         return None;
     }
-    ControlFile::parse(&read(&options.data_dir.join(ControlFile::PATH)).ok()?)
+    crate::wal::controldata::file(&options.data_dir).filter(ControlFile::has_usual_pages)
 }
 
 pub(crate) fn forget(options: &ServerOptions) -> Result<(), Error> {

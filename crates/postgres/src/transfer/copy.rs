@@ -124,7 +124,8 @@ fn fill(worker: &Worker, source: &Source, into: &Path, rate: Option<u64>) -> Res
     source.checkpoint()?;
     let control = source.control()?;
     let history = source.history(control.segment_bytes())?;
-    let (timeline, version) = (history.timeline, listing::version(worker.options(), &control));
+    let (timeline, version) =
+        (history.lineage.timeline, listing::version(worker.options(), &control));
     let (own, writers) = (listing::of(into, &version)?, source.listing(&version)?);
     let plan = FilePlan::new((&own, &writers), Basis::Copy, &control, &BTreeSet::new())?;
     let mut target = Directory::open(worker, into)?;

@@ -12,7 +12,7 @@ use super::edit::{Edit, Target};
 use super::source::Source;
 use crate::base::Error;
 use crate::wal::timelines;
-use crate::wal::wal_reading::History;
+use crate::wal::wal_dir::History;
 
 /// The WAL from the beginning of a segment on.
 pub(super) struct NewWal {
@@ -47,7 +47,7 @@ impl NewWal {
         let size =
             end.min((at + 1).next_multiple_of(SPAN_BYTES)).checked_sub(at).filter(|it| *it > 0)?;
         self.requested += size;
-        let path = format!("pg_wal/{}", self.history.file_at(at));
+        let path = format!("pg_wal/{}", self.history.name_at(at));
         Some(Span { path, bytes: offset..offset + size, compared_end: 0, pads: false })
     }
 
@@ -75,7 +75,9 @@ impl NewWal {
     fn place(&self, at: u64, bytes: &[u8], target: &mut dyn Target) -> Result<(), Error> {
         let size = self.history.segment_bytes;
         let (number, offset) = (at / size, at % size);
-        for (timeline, begin, end) in timelines::parts(self.history.timeline, &self.history.forks) {
+        for (timeline, begin, end) in
+            timelines::parts(self.history.lineage.timeline, &self.history.lineage.forks)
+        {
             if begin.0 / size > number || end.0 <= at {
                 continue;
             }
@@ -100,7 +102,8 @@ impl NewWal {
         source: &Source,
         target: &mut dyn Target,
     ) -> Result<(), Error> {
-        for name in (first..=self.history.timeline.0).map(|number| format!("{number:08X}.history"))
+        for name in
+            (first..=self.history.lineage.timeline.0).map(|number| format!("{number:08X}.history"))
         {
             if let Some(content) = source.file(&format!("pg_wal/{name}"))? {
                 target.replace(&format!("pg_wal/{name}"), &content)?;

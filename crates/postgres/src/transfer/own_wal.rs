@@ -1,5 +1,6 @@
 //! Finds the fork in the node's WAL files, and gives them to [`OwnWal`] (rules 1 and 2).
 
+use quorate_core::backup::Lineage;
 use quorate_core::report::{Report, on_history};
 use quorate_core::{Lsn, Term};
 use quorate_wal::ControlFile;
@@ -10,17 +11,16 @@ use super::worker::Worker;
 use super::{Step, bookmarks, doubt};
 use crate::base::Error;
 use crate::wal::timelines;
-use crate::wal::wal_reading::{History, LocalWal};
+use crate::wal::wal_dir::{History, WalDir, read_file};
 
-pub(super) fn open(worker: &Worker) -> Result<(ControlFile, LocalWal), Error> {
+pub(super) fn open(worker: &Worker) -> Result<(ControlFile, WalDir), Error> {
     let control = bookmarks::own_control(worker.options()).ok_or(Doubt::NoBookmark)?;
     let (data, segment_bytes) = (worker.data(), control.segment_bytes());
     let unreadable = |error: Error| doubt(error.to_string());
     let timeline = timelines::held(data, Lsn(u64::MAX), segment_bytes).map_err(unreadable)?;
     let timeline = timeline.max(control.known_end().0);
     let forks = timelines::forks(data, timeline).map_err(unreadable)?;
-    let history = History { timeline, forks, segment_bytes };
-    Ok((control, LocalWal { dirs: vec![data.join("pg_wal")], history }))
+    Ok((control, WalDir::of_data(data, Lineage { timeline, forks }, segment_bytes)))
 }
 
 /// The first segment from the last checkpoint's beginning to its record that has no file.
@@ -34,17 +34,17 @@ pub(super) fn missing(worker: &Worker) -> Result<Option<Lsn>, Error> {
 }
 
 /// Where the two histories part. The node may have no WAL after that.
-pub(super) fn fork(own: &LocalWal, writers: &History) -> Option<Lsn> {
-    let History { timeline, forks, .. } = own.history.clone();
+pub(super) fn fork(own: &WalDir, writers: &History) -> Option<Lsn> {
+    let Lineage { timeline, forks } = own.history.lineage.clone();
     let endless = Report { term: Term::default(), timeline, lsn: Lsn(u64::MAX), forks };
-    on_history(&endless, writers.timeline, &writers.forks).err()
+    on_history(&endless, writers.lineage.timeline, &writers.lineage.forks).err()
 }
 
 /// Chooses the bookmark, and reads all WAL since.
 pub(super) fn read(
     worker: &Worker,
     control: &ControlFile,
-    own: &LocalWal,
+    own: &WalDir,
     fork: Lsn,
 ) -> Result<(ControlFile, Mentions), Error> {
     let mut all = bookmarks::saved(worker.options());
@@ -55,7 +55,7 @@ pub(super) fn read(
     let first = own.history.segment_start(bookmark.redo());
     for at in (first..).step_by(SPAN_BYTES as usize) {
         worker.report(Step::Bytes("of local WAL read", at - first, fork.0.max(at) - first))?;
-        match own.span(at)? {
+        match span(own, at)? {
             Some(bytes) if wal.push(&bytes)? => {}
             _ => break,
         }
@@ -64,19 +64,29 @@ pub(super) fn read(
     Ok((bookmark, wal.finish(control.known_end().1)?))
 }
 
-/// Looks for WAL after the end: in its segment, in the next, and in each later one that was begun.
-fn check_rest(own: &LocalWal, wal: &OwnWal) -> Result<(), Error> {
-    let (dir, size) = (&own.dirs[0], own.history.segment_bytes);
-    let last = wal.end().0 / size;
-    for (name, number) in timelines::segments(dir, size)? {
-        let start = number * size;
-        let is_begun = || number <= last + 1 || timelines::has_content(&dir.join(&name), start);
-        if number >= last && name == own.history.file_at(start) && is_begun() {
-            for at in (start..start + size).step_by(SPAN_BYTES as usize) {
-                let bytes = own.span(at)?.ok_or(Doubt::OwnGap(Lsn(at)))?;
-                wal.check_rest(Lsn(at), &bytes)?;
+/// Looks for WAL after the end. It reads the files by their names, because their first pages may be lost.
+fn check_rest(own: &WalDir, wal: &OwnWal) -> Result<(), Error> {
+    let mut files = own.files_from(wal.end())?;
+    files.retain(|file| file.name == own.history.name_at(file.start));
+    for file in files {
+        for offset in (0..own.history.segment_bytes).step_by(SPAN_BYTES as usize) {
+            let at = Lsn(file.start + offset);
+            let bytes = read_file(&file.path, offset, SPAN_BYTES)?;
+            if (bytes.len() as u64) < SPAN_BYTES {
+                return Err(Doubt::OwnGap(at).into());
             }
+            wal.check_rest(at, &bytes)?;
         }
     }
     Ok(())
+}
+
+/// [`SPAN_BYTES`] from a multiple of these on, of the segment's own file. An ancestor's file would hide
+/// what the server has replayed after that ancestor's end.
+pub(super) fn span(own: &WalDir, at: u64) -> Result<Option<Vec<u8>>, Error> {
+    let name = own.history.name_at(at);
+    match own.file_at(Lsn(at)) {
+        Some((path, _)) if path.ends_with(name) => own.read_exact(Lsn(at), SPAN_BYTES),
+        Some(_) | None => Ok(None),
+    }
 }

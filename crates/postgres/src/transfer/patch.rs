@@ -16,12 +16,12 @@ use super::worker::Worker;
 use super::{Step, doubt, listing, own_wal};
 use crate::base::Error;
 use crate::base::limits::REWIND_EXCESS_BYTES;
-use crate::wal::wal_reading::{History, LocalWal};
+use crate::wal::wal_dir::{History, WalDir};
 use crate::wal::{tail, timelines};
 
 /// What the node knows before it fetches.
 struct Diverged {
-    wal: LocalWal,
+    wal: WalDir,
     fork: Lsn,
     bookmark: ControlFile,
     mentions: Mentions,
@@ -48,7 +48,7 @@ pub(super) fn run(worker: &Worker, source: &Source) -> Result<Option<Moved>, Err
     check_seam(source, &own, &history)?;
     // Rule 3. Otherwise the writer's files may be older than the bookmark, and a power cut could undo
     // what was compared.
-    if writers_control.timeline() != history.timeline && !worker.breaks("checkpoint") {
+    if writers_control.timeline() != history.lineage.timeline && !worker.breaks("checkpoint") {
         worker.report(Step::Waiting("waiting for the writer's checkpoint"))?;
         source.checkpoint()?;
     }
@@ -71,7 +71,7 @@ fn fill(
 ) -> Result<Moved, Error> {
     let flushed = source.wait(source.flushed(own.fork))?;
     check_cost(worker, own, flushed.bytes_since(own.fork))?;
-    let timeline = history.timeline;
+    let timeline = history.lineage.timeline;
     let mut fetch = Fetch::new(worker, source, begin_wal(source, own, history, patch)?);
     fetch.follows_wal = worker.breaks("pages first");
     fetch.wal_up_to(flushed, patch)?;
@@ -109,8 +109,8 @@ fn begin_wal(
     patch: &mut dyn Target,
 ) -> Result<NewWal, Error> {
     let (dir, size) = (&own.wal.dirs[0], history.segment_bytes);
-    let shared = history.forks.iter().find(|(_, end)| *end >= own.fork);
-    let shared = shared.map_or(history.timeline, |(timeline, _)| *timeline).0;
+    let shared = history.lineage.forks.iter().find(|(_, end)| *end >= own.fork);
+    let shared = shared.map_or(history.lineage.timeline, |(timeline, _)| *timeline).0;
     let is_diverged = |name: &str| {
         let segment = name.get(..24).and_then(|name| timelines::segment_number(name, size));
         let history = name.get(..16).and_then(timelines::parse_history_name);
@@ -128,7 +128,8 @@ fn begin_wal(
     let mut wal = NewWal::new(history, own.fork);
     wal.fetch_histories(shared + 1, source, patch)?;
     while wal.position() < own.fork {
-        let mut bytes = own.wal.span(wal.position().0)?.ok_or(Doubt::OwnGap(wal.position()))?;
+        let mut bytes =
+            own_wal::span(&own.wal, wal.position().0)?.ok_or(Doubt::OwnGap(wal.position()))?;
         bytes.truncate(own.fork.bytes_since(wal.position()).min(SPAN_BYTES) as usize);
         wal.take(&bytes, patch)?;
     }
@@ -140,10 +141,11 @@ fn check_seam(source: &Source, own: &Diverged, writers: &History) -> Result<(), 
     let start = seam_start(own.fork, writers.segment_bytes).0;
     for at in (start - start % SPAN_BYTES..own.fork.0).step_by(SPAN_BYTES as usize) {
         let (from, to) = (start.saturating_sub(at), SPAN_BYTES.min(own.fork.0 - at));
-        let known =
-            own.wal.span(at)?.ok_or(Doubt::OwnGap(Lsn(at)))?[from as usize..to as usize].to_vec();
+        let known = own_wal::span(&own.wal, at)?.ok_or(Doubt::OwnGap(Lsn(at)))?
+            [from as usize..to as usize]
+            .to_vec();
         let (path, offset) =
-            (format!("pg_wal/{}", writers.file_at(at)), at % writers.segment_bytes);
+            (format!("pg_wal/{}", writers.name_at(at)), at % writers.segment_bytes);
         let span =
             Span { path, bytes: offset + from..offset + to, compared_end: u64::MAX, pads: false };
         let content =

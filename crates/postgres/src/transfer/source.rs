@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_core::Lsn;
+use quorate_core::backup::Lineage;
 use quorate_wal::ControlFile;
 use quorate_wal::patch::{Entry, Listing, PAGE_BYTES, Span, is_left_out};
 use sha2::{Digest, Sha256};
@@ -21,11 +22,10 @@ use crate::base::limits::DIRECTORY_DEPTH_MAX;
 use crate::sql::Remote;
 use crate::sql::marker::{HIDDEN_MESSAGE, SWITCH};
 use crate::wal::timelines;
-use crate::wal::wal_reading::History;
+use crate::wal::wal_dir::History;
 
-/// Version 17 can limit a transaction's time. A cache of the planner would only copy the files' bytes.
-const SETUP: &str = "SET enable_memoize = off; SET enable_material = off; \
-    SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'transaction_timeout'";
+/// A cache of the planner would only copy the files' bytes.
+const SETUP: &str = "SET enable_memoize = off; SET enable_material = off";
 
 const LIST: &str = "SELECT path, isdir, size FROM unnest($1) AS dir, \
     pg_ls_dir('./' || dir, true, false) AS name, concat(dir, name) AS path, \
@@ -132,7 +132,7 @@ impl Source {
         if forks.is_empty() && timeline.0 > 1 {
             return Err(doubt("the writer lacks the history file of its timeline"));
         }
-        Ok(History { timeline, forks, segment_bytes })
+        Ok(History { lineage: Lineage { timeline, forks }, segment_bytes })
     }
 
     /// The end of a new, flushed record (rule 6). It waits for no standby, because the writer may wait

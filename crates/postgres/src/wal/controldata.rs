@@ -1,20 +1,22 @@
-//! Reads a server's control file, by `pg_controldata`, and finds the end of its WAL.
+//! Reads a server's control file.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::str::FromStr;
 
 use quorate_core::{Lsn, TimelineId};
+use quorate_wal::{ControlFile, ServerState};
 
+use crate::base::files::{self, blocking};
 use crate::base::{Error, ServerOptions, tool};
-use crate::wal::timelines;
 
 /// The parts of the control file that matter to Quorate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ControlData {
     /// Identifies the database system; equal on every copy.
     pub system_id: u64,
-    /// `in production`, `shut down`, `in archive recovery`, `shut down in recovery`, …
-    pub state: String,
+    /// What the server did when it last wrote the file.
+    pub state: ServerState,
     /// The position from which the latest checkpoint replays.
     pub redo: Lsn,
     /// The timeline of the latest checkpoint.
@@ -41,7 +43,7 @@ pub struct ControlData {
     pub least: BTreeMap<&'static str, u64>,
 }
 
-/// Parameters for which a standby needs at least the writer's value.
+/// Parameters for which a standby needs at least the writer's value, in the file's order.
 const LEAST: [&str; 5] = [
     "max_connections",
     "max_worker_processes",
@@ -53,7 +55,26 @@ const LEAST: [&str; 5] = [
 impl ControlData {
     /// Whether the server was shut down cleanly, as writer or as standby.
     pub fn is_clean(&self) -> bool {
-        self.state == "shut down" || self.state == "shut down in recovery"
+        matches!(self.state, ServerState::ShutDown | ServerState::ShutDownInRecovery)
+    }
+
+    fn of(file: &ControlFile) -> Self {
+        let (min_recovery_timeline, min_recovery_end) = file.min_recovery();
+        Self {
+            system_id: file.system_id(),
+            state: file.state(),
+            redo: file.redo(),
+            timeline: file.timeline(),
+            min_recovery_end,
+            min_recovery_timeline,
+            copy_begun: file.backup_start(),
+            checksum_version: file.checksum_version(),
+            wal_log_hints: file.wal_log_hints(),
+            segment_bytes: file.segment_bytes(),
+            unlogged_counter: file.unlogged_counter(),
+            oldest_commit_time: Some(file.oldest_commit_time()).filter(|id| *id != 0),
+            least: LEAST.into_iter().zip(file.limits().map(u64::from)).collect(),
+        }
     }
 }
 
@@ -62,6 +83,28 @@ impl ControlData {
 /// # Errors
 /// [`Error::Tool`] when there is no readable control file, [`Error::Unreadable`].
 pub async fn read(options: &ServerOptions) -> Result<ControlData, Error> {
+    let data_dir = options.data_dir.clone();
+    match blocking(&options.data_dir, move || Ok(file(&data_dir))).await? {
+        Some(file) => Ok(ControlData::of(&file)),
+        None => read_by_program(options).await,
+    }
+}
+
+/// `None` if the file is missing, is damaged, or has an unknown layout. Blocks.
+pub(crate) fn file(data_dir: &Path) -> Option<ControlFile> {
+    let read = || {
+        let bytes = files::read(&data_dir.join(ControlFile::PATH)).ok()?;
+        ControlFile::with_any_page_size(&bytes)
+    };
+    // The first read may have met a write.
+    read().or_else(read)
+}
+
+/// Asks `pg_controldata`, which knows the layout of a 32-bit build, and explains a missing file.
+///
+/// # Errors
+/// As [`read`].
+pub async fn read_by_program(options: &ServerOptions) -> Result<ControlData, Error> {
     let mut command = tool::command(options, "pg_controldata");
     command.arg("-D").arg(&options.data_dir);
     let mut text = String::new();
@@ -74,108 +117,13 @@ pub async fn read(options: &ServerOptions) -> Result<ControlData, Error> {
     parse(&text)
 }
 
-/// The end of a stopped server's WAL, with its timeline. This is the end of the last complete
-/// record, or of the bytes of an incomplete one. `None` when `pg_waldump` cannot find it, or the
-/// WAL ends before the position that the data needs.
-///
-/// # Errors
-/// [`Error::Io`], [`Error::Unreadable`] when there is no WAL at all.
-pub async fn log_end(
-    options: &ServerOptions,
-    control: &ControlData,
-) -> Result<Option<(TimelineId, Lsn)>, Error> {
-    let bytes = control.segment_bytes;
-    let timeline = timelines::held(&options.data_dir, Lsn(u64::MAX), bytes)?;
-    let forked = timelines::forks(&options.data_dir, timeline)?.last().map(|(_, at)| *at);
-    let known = control.redo.max(control.min_recovery_end).max(forked.unwrap_or_default());
-    let newest = timelines::newest_segment(&options.data_dir, bytes)?;
-    let last = timelines::segment_number(&newest, bytes).unwrap_or_default();
-    // A record ends at `known`, perhaps the last one. This record may have begun a few segments
-    // before.
-    for segment in (0..=known.0.saturating_sub(1) / bytes).rev() {
-        let command = waldump(options, &["--quiet".to_owned()], timeline, [segment, last], bytes);
-        let outcome = tool::run(command, None, |_| {}).await?;
-        if !outcome.output.contains("could not find a valid record") {
-            let full = outcome.status.success().then_some(Lsn((last + 1) * bytes));
-            let end = full.or_else(|| end_in(&outcome.output, bytes)).filter(|end| *end >= known);
-            return Ok(end.map(|end| (timeline, end)));
-        }
-    }
-    Ok(None)
-}
-
-/// Whether the last record before `end` is a primary's shutdown checkpoint.
-///
-/// # Errors
-/// [`Error::Io`].
-pub async fn ends_with_shutdown(
-    options: &ServerOptions,
-    (timeline, end): (TimelineId, Lsn),
-    segment_bytes: u64,
-) -> Result<bool, Error> {
-    /// More than a checkpoint's record and a page's header.
-    const RECORD_BYTES_MAX: u64 = 256;
-    let before = end.0.saturating_sub(RECORD_BYTES_MAX);
-    // A server that archives begins a new segment first, so the one before ends with zeros.
-    for start in [before, before.max(end.0 - end.0 % segment_bytes)] {
-        let range = [format!("--start={}", Lsn(start)), format!("--end={end}")];
-        let segments = [start, end.0.saturating_sub(1)].map(|at| at / segment_bytes);
-        let command = waldump(options, &range, timeline, segments, segment_bytes);
-        let mut last = None;
-        tool::run(command, None, |line| {
-            if let Some((_, what)) = line.split_once("desc: ") {
-                last = Some(what.starts_with("CHECKPOINT_SHUTDOWN"));
-            }
-        })
-        .await?;
-        if last == Some(true) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// `pg_waldump` from one segment to another. Without their names, it takes the size of segments from
-/// any file, and fails if PostgreSQL has made that one in advance.
-fn waldump(
-    options: &ServerOptions,
-    arguments: &[String],
-    timeline: TimelineId,
-    segments: [u64; 2],
-    segment_bytes: u64,
-) -> std::process::Command {
-    let mut command = tool::command(options, "pg_waldump");
-    command.args(arguments).arg("--path").arg(options.data_dir.join("pg_wal"));
-    command.args(segments.map(|number| timelines::segment_name(timeline, number, segment_bytes)));
-    command
-}
-
-/// Finds the end in `pg_waldump`'s error. The tool stops at the first incomplete record and reports
-/// the byte: `… invalid record length at 0/1528510: wanted 24, got 0`. Where a record was cut
-/// short, it reports `… invalid magic number 0000 in WAL segment 000000010000000000000005, LSN
-/// 0/141C000, offset 114688`, or that the next segment's file is missing.
-fn end_in(said: &str, segment_bytes: u64) -> Option<Lsn> {
-    let after = |mark: &str| {
-        let (_, rest) = said.rsplit_once(mark)?;
-        rest.split([',', ':', ';', ' ', '"']).next()
-    };
-    let start_of =
-        |name: &str| Some(timelines::segment_number(name, segment_bytes)? * segment_bytes);
-    let start = after(" segment ").and_then(start_of);
-    if let (Some(start), Some(offset)) = (start, after(", offset ")) {
-        return Some(Lsn(start + offset.parse::<u64>().ok()?));
-    }
-    if said.contains("could not find file") {
-        return after("could not find file \"").and_then(start_of).map(Lsn);
-    }
-    let (_, why) = said.split_once("error in WAL record at ")?;
-    why.split(" at ").skip(1).find_map(|rest| rest.split([',', ':', ';', ' ']).next()?.parse().ok())
-}
-
 fn parse(text: &str) -> Result<ControlData, Error> {
+    const STATE: &str = "Database cluster state";
+    let value: String = field(text, STATE)?;
+    let state = ServerState::ALL.into_iter().find(|state| state.to_string() == value);
     Ok(ControlData {
         system_id: field(text, "Database system identifier")?,
-        state: field(text, "Database cluster state")?,
+        state: state.ok_or(Error::Unreadable { what: STATE, value })?,
         redo: field(text, "Latest checkpoint's REDO location")?,
         timeline: TimelineId(field(text, "Latest checkpoint's TimeLineID")?),
         min_recovery_end: field(text, "Minimum recovery ending location")?,
@@ -210,40 +158,6 @@ fn field<T: FromStr>(text: &str, name: &'static str) -> Result<T, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_wal_ends_where_reading_it_fails() {
-        for (said, end) in [
-            (
-                "pg_waldump: error: error in WAL record at 0/15284D8: invalid record length at \
-                 0/1528510: wanted 24, got 0",
-                Some(0x152_8510),
-            ),
-            (
-                "pg_waldump: error: error in WAL record at 0/15284D8: invalid record length at \
-                 0/1528510: expected at least 24, got 0; first record is after 0/1000230, at \
-                 0/1000258, skipping over 40 bytes",
-                Some(0x152_8510),
-            ),
-            (
-                "pg_waldump: error: error in WAL record at 0/141BFA8: invalid magic number 0000 in \
-                 WAL segment 000000020000000000000005, LSN 0/141C000, offset 114688",
-                Some(0x141_C000),
-            ),
-            (
-                "pg_waldump: error: error in WAL record at 0/141BFA8: unexpected pageaddr 0/41C000 in \
-                 log segment 000000020000000000000005, offset 114688",
-                Some(0x141_C000),
-            ),
-            (
-                "pg_waldump: error: could not find file \"000000020000000000000006\": No such file",
-                Some(0x180_0000),
-            ),
-            ("pg_waldump: fatal: out of memory", None),
-        ] {
-            assert_eq!(end_in(said, 4 << 20), end.map(Lsn), "{said}");
-        }
-    }
 
     #[test]
     fn the_fields_are_found_and_their_absence_is_named() {

@@ -1,4 +1,4 @@
-//! Keeps PostgreSQL 17 and 18 from losing prepared transactions at their start.
+//! Keeps PostgreSQL 17 and later from losing prepared transactions at their start.
 //!
 //! A backup, a rewind or a crash within a checkpoint can leave a file in `pg_twophase` that is newer
 //! than the checkpoint from which replay begins. PostgreSQL means to remove it, and to restore the
@@ -8,14 +8,16 @@
 use std::fs;
 use std::path::Path;
 
-use quorate_core::{Lsn, TimelineId};
+use quorate_core::Lsn;
+use quorate_core::backup::Lineage;
 use quorate_wal::patch::is_prepared_after;
 use quorate_wal::{ControlFile, Effect};
 
-use crate::base::files::{Opened, read, remove, sync_dir};
+use crate::base::files::{Opened, remove, sync_dir};
 use crate::base::{Error, ServerOptions};
-use crate::wal::wal_reading::{History, LocalWal};
-use crate::wal::{redo, timelines};
+use crate::wal::wal_dir::WalDir;
+use crate::wal::wal_scan::first_record;
+use crate::wal::{controldata, redo, timelines};
 
 /// The first version whose files have the epoch in their names.
 const FIRST_AFFECTED: u32 = 17;
@@ -43,9 +45,8 @@ pub(crate) fn remove_later(options: &ServerOptions, more_wal: &[&Path]) -> Resul
 
 /// That of the checkpoint from which replay begins.
 fn next_xid(data: &Path, more_wal: &[&Path]) -> Result<u64, Error> {
-    let path = data.join(ControlFile::PATH);
-    let bytes = read(&path).map_err(Error::io("read", &path))?;
-    let Some(control) = ControlFile::with_any_page_size(&bytes) else {
+    let Some(control) = controldata::file(data) else {
+        let path = data.join(ControlFile::PATH);
         let reason =
             "is damaged or of a 32-bit build, so a start could lose a prepared transaction";
         return Err(Error::Directory { path, reason: reason.to_owned() });
@@ -57,24 +58,13 @@ fn next_xid(data: &Path, more_wal: &[&Path]) -> Result<u64, Error> {
 }
 
 fn in_wal(data: &Path, more: &[&Path], at: Lsn, control: &ControlFile) -> Result<u64, Error> {
-    let dirs: Vec<_> =
-        more.iter().map(|dir| dir.to_path_buf()).chain([data.join("pg_wal")]).collect();
-    // A restore has only the newest timeline's file of each segment, and a rewind perhaps only the oldest.
-    let newest = timelines::newest(data)?.max(control.known_end().0);
-    let forks = timelines::forks(data, newest).unwrap_or_default();
-    let history = |timeline: TimelineId| History {
-        timeline,
-        forks: forks.iter().copied().filter(|(ancestor, _)| *ancestor < timeline).collect(),
-        segment_bytes: control.segment_bytes(),
-    };
-    let ancestors = forks.iter().rev().filter(|(_, end)| *end > at).map(|(timeline, _)| *timeline);
-    for timeline in [newest].into_iter().chain(ancestors) {
-        let wal = LocalWal { dirs: dirs.clone(), history: history(timeline) };
-        if let Some(record) = wal.record_from(at)?.filter(|record| record.at == at)
-            && let [Effect::Checkpoint(next_xid)] = record.effects[..]
-        {
-            return Ok(next_xid);
-        }
+    let timeline = timelines::newest(data)?.max(control.known_end().0);
+    let lineage = Lineage { timeline, forks: timelines::forks(data, timeline).unwrap_or_default() };
+    let wal = WalDir::of_data(data, lineage, control.segment_bytes()).after(more);
+    if let Some(record) = first_record(wal, at)?.filter(|record| record.at == at)
+        && let [Effect::Checkpoint(next_xid)] = record.effects[..]
+    {
+        return Ok(next_xid);
     }
     let reason =
         format!("lacks the WAL of its checkpoint at {at}, which its prepared transactions need");

@@ -8,6 +8,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use quorate_core::backup::Lineage;
 use quorate_core::{Lsn, TimelineId};
 
 use crate::base::files::{Opened, read, sync_dir};
@@ -15,6 +16,7 @@ use crate::base::staging::Staging;
 use crate::base::{Error, ServerOptions};
 use crate::wal::controldata::ControlData;
 use crate::wal::timelines;
+use crate::wal::wal_dir::WalDir;
 
 /// The position from which a server that starts on this data requests WAL from its writer. This is
 /// `end`, the end in its control file, if all WAL before it is there.
@@ -26,8 +28,13 @@ pub fn asks_from(
 ) -> Lsn {
     let redo = label(&options.data_dir).map_or(control.redo, |(redo, _)| redo);
     let bytes = control.segment_bytes;
-    let holds =
-        |segment: &u64| timelines::holds(&options.data_dir, history, (*segment, end), bytes);
+    let lineage = Lineage { timeline: history.0, forks: history.1.to_vec() };
+    let wal = WalDir::of_data(&options.data_dir, lineage, bytes);
+    // An ancestor's file has a segment only up to the fork. A rewind leaves such a file behind.
+    let holds = |segment: &u64| {
+        let last_needed = ((segment + 1) * bytes).min(end.0).saturating_sub(1);
+        wal.file_at(Lsn(last_needed)).is_some()
+    };
     match (redo.0 / bytes..=end.0.saturating_sub(1) / bytes).find(|segment| !holds(segment)) {
         None => end,
         // The segment before the missing one may be incomplete.

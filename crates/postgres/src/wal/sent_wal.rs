@@ -1,15 +1,16 @@
-//! Reads a server's WAL from its segment files.
+//! The WAL that a node sends to others by itself, without a WAL sender.
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 
+use quorate_core::backup::Lineage;
 use quorate_core::overlap::seam_start;
 use quorate_core::{Lsn, TimelineId};
 
 use crate::base::ServerOptions;
 use crate::base::files::open;
 use crate::wal::timelines;
+use crate::wal::wal_dir::WalDir;
 
 /// Opens the segment of this timeline that has the byte at `at`.
 ///
@@ -33,13 +34,7 @@ pub fn read_seam(
     segment_bytes: u64,
 ) -> Option<Vec<u8>> {
     let start = seam_start(end, segment_bytes);
-    let first_page = start.0 - start.0 % segment_bytes;
-    let begun = timelines::parts(timeline, forks)
-        .filter(|(_, begin, _)| begin.0 < first_page + segment_bytes);
-    let paths =
-        begun.map(|(it, ..)| timelines::segment_path(&options.data_dir, it, start, segment_bytes));
-    let path = paths.filter(|path| timelines::has_content(path, first_page)).last()?;
-    let mut wal = vec![0; end.bytes_since(start) as usize];
-    open(&path).ok()?.read_exact_at(&mut wal, start.0 - first_page).ok()?;
-    Some(wal)
+    let lineage = Lineage { timeline, forks: forks.to_vec() };
+    let wal = WalDir::of_data(&options.data_dir, lineage, segment_bytes);
+    wal.read_exact(start, end.bytes_since(start)).ok()?
 }

@@ -14,7 +14,7 @@
 
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use quorate_core::backup::Lineage;
 use quorate_core::limits::WAL_PAGE_BYTES;
@@ -24,6 +24,7 @@ use quorate_wal::stale::has_own_wal;
 use crate::base::files::{open, open_to_write};
 use crate::base::{Error, ServerOptions};
 use crate::wal::timelines;
+use crate::wal::wal_dir::{SegmentFile, WalDir};
 use crate::wal::wal_scan::WalScan;
 
 /// How many copies of stale WAL a node keeps. After a power cut, each has one segment.
@@ -73,19 +74,20 @@ pub fn clear_stale_wal(
     segment_bytes: u64,
 ) -> Result<Option<StaleWal>, Error> {
     let StreamRequest { timeline, from, accepted } = request;
-    let dir = options.data_dir.join("pg_wal");
     let forks = match timelines::forks(&options.data_dir, timeline) {
         // A timeline that a server only passes through may have a reservation for its history.
         Err(Error::Unreadable { .. }) => Vec::new(),
         forks => forks?,
     };
-    let history = Lineage { timeline, forks };
-    let mut scan = WalScan::new(dir.clone(), history, from, segment_bytes);
+    let wal = WalDir::of_data(&options.data_dir, Lineage { timeline, forks }, segment_bytes);
+    let mut scan = WalScan::new(wal.clone(), from);
     scan.read_to(Lsn(u64::MAX))?;
     let end = scan.stop().max(accepted);
     let mut stale_files = Vec::new();
     let mut to_clear = Vec::new();
-    for rest in rests(&dir, end, segment_bytes)? {
+    // All timelines count, because replay falls back from one's file to another's.
+    for SegmentFile { name, path, start } in wal.files_from(end)? {
+        let rest = Rest { name, path, start, offset: end.0.saturating_sub(start) };
         let is_stale = rest.is_stale().map_err(Error::io("read", &rest.path))?;
         if is_stale {
             stale_files.push(rest.name.clone());
@@ -106,21 +108,6 @@ pub fn clear_stale_wal(
         rest.clear().map_err(Error::io("clear the end of", &rest.path))?;
     }
     Ok((!stale_files.is_empty()).then_some(StaleWal { end, saved }))
-}
-
-/// The segment of the end, the next one, and each later one that was begun. All timelines count,
-/// because replay falls back from one's file to another's.
-fn rests(dir: &Path, end: Lsn, segment_bytes: u64) -> Result<Vec<Rest>, Error> {
-    let last = end.0 / segment_bytes;
-    let mut rests = Vec::new();
-    for (name, number) in timelines::segments(dir, segment_bytes)? {
-        let path = dir.join(&name);
-        let start = number * segment_bytes;
-        if number >= last && (number <= last + 1 || timelines::has_content(&path, start)) {
-            rests.push(Rest { name, path, start, offset: end.0.saturating_sub(start) });
-        }
-    }
-    Ok(rests)
 }
 
 impl Rest {

@@ -16,6 +16,7 @@ use quorate_wal::tail::{self, Frame};
 
 use crate::base::files::{make, open, open_to_write, remove, sync_dir};
 use crate::base::{Error, ServerOptions};
+use crate::wal::wal_end::log_end;
 use crate::wal::{controldata, timelines};
 
 /// The file's name.
@@ -218,8 +219,8 @@ pub async fn stopped_tail(options: &ServerOptions) -> Result<Option<(Lsn, Tail)>
         return Ok(None);
     }
     let control = controldata::read(options).await?;
-    let Some((timeline, lsn)) = controldata::log_end(options, &control).await? else {
-        let value = "pg_waldump cannot find its end".to_owned();
+    let Some((timeline, lsn)) = log_end(options, &control).await? else {
+        let value = "it ends before the position that the data needs".to_owned();
         return Err(Error::Unreadable { what: "the WAL that the tail may continue", value });
     };
     let forks = timelines::forks(&options.data_dir, timeline)?;

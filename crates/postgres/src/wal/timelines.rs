@@ -34,6 +34,7 @@ use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use quorate_core::backup::{Lineage, Segment};
 use quorate_core::limits::WAL_PAGE_BYTES;
 use quorate_core::{Lsn, TimelineId};
 
@@ -61,7 +62,11 @@ fn wal_dir(data_dir: &Path) -> PathBuf {
 }
 
 fn history_path(data_dir: &Path, tli: TimelineId) -> PathBuf {
-    wal_dir(data_dir).join(format!("{:08X}.history", tli.0))
+    wal_dir(data_dir).join(history_name(tli))
+}
+
+fn history_name(tli: TimelineId) -> String {
+    format!("{:08X}.history", tli.0)
 }
 
 /// A history file's lines; `None` when there is no such file or it is a reservation.
@@ -91,10 +96,15 @@ pub fn history(options: &ServerOptions, tli: TimelineId) -> Result<Vec<(Timeline
 /// # Errors
 /// [`Error::Unreadable`] when the history is missing, reserved or not a history.
 pub(crate) fn forks(data_dir: &Path, tli: TimelineId) -> Result<Vec<(TimelineId, Lsn)>, Error> {
+    forks_in(&wal_dir(data_dir), tli)
+}
+
+/// As [`forks`], for any directory of WAL.
+pub(crate) fn forks_in(dir: &Path, tli: TimelineId) -> Result<Vec<(TimelineId, Lsn)>, Error> {
     if tli.0 <= 1 {
         return Ok(Vec::new());
     }
-    let path = history_path(data_dir, tli);
+    let path = dir.join(history_name(tli));
     let text = read_real(&path)?.ok_or_else(|| Error::Unreadable {
         what: "a timeline's history",
         value: path.display().to_string(),
@@ -102,26 +112,12 @@ pub(crate) fn forks(data_dir: &Path, tli: TimelineId) -> Result<Vec<(TimelineId,
     parse_history(&text)
 }
 
-/// Parses a history file. A parent may end after its child, if the child wrote nothing before the
-/// next promotion. So the shared part of each ancestor ends at the least of all later ends.
+/// Parses the history file of any timeline.
 pub(crate) fn parse_history(text: &str) -> Result<Vec<(TimelineId, Lsn)>, Error> {
-    let mut forks = Vec::new();
-    for line in text.lines().map(str::trim).filter(|l| !l.is_empty() && !l.starts_with('#')) {
-        let mut words = line.split_whitespace();
-        let tli = words.next().and_then(|w| w.parse().ok()).map(TimelineId);
-        let lsn = words.next().and_then(|w| w.parse().ok());
-        let (Some(tli), Some(lsn)) = (tli, lsn) else {
-            let value = line.to_owned();
-            return Err(Error::Unreadable { what: "a timeline's history", value });
-        };
-        forks.push((tli, lsn));
+    match Lineage::parse(TimelineId(1), text) {
+        Ok(lineage) => Ok(lineage.forks),
+        Err(_) => Err(Error::Unreadable { what: "a timeline's history", value: text.to_owned() }),
     }
-    let mut least = Lsn(u64::MAX);
-    for (_, lsn) in forks.iter_mut().rev() {
-        least = least.min(*lsn);
-        *lsn = least;
-    }
-    Ok(forks)
 }
 
 /// Reserves every timeline from 2 to below `target` that has no history file yet. This can be done
@@ -439,22 +435,6 @@ fn sends_in(
     }))
 }
 
-/// Whether a file has all of a segment's WAL of this history before `needed`.
-///
-/// An ancestor's file has it only up to the fork. A rewind leaves such a file behind.
-pub(crate) fn holds(
-    data_dir: &Path,
-    (timeline, forks): (TimelineId, &[(TimelineId, Lsn)]),
-    (number, needed): (u64, Lsn),
-    segment_bytes: u64,
-) -> bool {
-    let (first, behind) = (number * segment_bytes, (number + 1) * segment_bytes);
-    let path = |tli| wal_dir(data_dir).join(segment_name(tli, number, segment_bytes));
-    parts(timeline, forks).any(|(tli, begin, end)| {
-        begin.0 < behind && end.0 >= behind.min(needed.0) && has_content(&path(tli), first)
-    })
-}
-
 /// Whether a segment file begins with a page that has this address. Recycled and empty files do
 /// not.
 pub(crate) fn has_content(path: &Path, address: u64) -> bool {
@@ -505,16 +485,11 @@ pub(crate) fn parse_history_name(name: &str) -> Option<u32> {
 
 /// `0000000700000001000000A3` → timeline 7, and the segment's number since the start of the WAL.
 fn parse_segment_name(name: &str, segment_bytes: u64) -> Option<(u32, u64)> {
-    if name.len() != 24 || !name.is_ascii() {
-        return None;
-    }
-    let (high, low) = (u64::from(hex(&name[8..16])?), u64::from(hex(&name[16..24])?));
-    Some((hex(&name[..8])?, high * ((1 << 32) / segment_bytes) + low))
+    Segment::parse(name, segment_bytes).map(|segment| (segment.timeline.0, segment.number))
 }
 
-pub(crate) fn segment_name(tli: TimelineId, number: u64, segment_bytes: u64) -> String {
-    let row = (1 << 32) / segment_bytes;
-    format!("{:08X}{:08X}{:08X}", tli.0, number / row, number % row)
+pub(crate) fn segment_name(timeline: TimelineId, number: u64, segment_bytes: u64) -> String {
+    Segment { timeline, number }.file_name(segment_bytes)
 }
 
 /// The segment file of a timeline that has the byte at `at`.
@@ -589,7 +564,11 @@ mod tests {
         let dir = Dir::new();
         let fork = 8 * SEG + 0x100;
         let history = (TimelineId(5), &[(TimelineId(4), Lsn(fork))][..]);
-        let holds = |number, needed| holds(dir.data(), history, (number, Lsn(needed)), SEG);
+        let lineage = Lineage { timeline: history.0, forks: history.1.to_vec() };
+        let wal = crate::wal::wal_dir::WalDir::of_data(dir.data(), lineage, SEG);
+        let holds = |number: u64, needed: u64| {
+            wal.file_at(Lsn(needed.min((number + 1) * SEG) - 1)).is_some()
+        };
         dir.segment(4, 7, 7 * SEG).segment(4, 8, 8 * SEG).segment(5, 9, 9 * SEG);
         assert!(holds(8, fork));
         assert_eq!([7, 8, 9].map(|number| holds(number, 9 * SEG + 50)), [true, false, true]);

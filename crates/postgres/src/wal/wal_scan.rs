@@ -1,16 +1,14 @@
 //! Finds the last whole record in a directory of WAL, with the checks of PostgreSQL's replay.
 
-use std::fs::File;
 use std::ops::ControlFlow;
-use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
 
 use quorate_core::backup::Lineage;
 use quorate_core::{Lsn, TimelineId};
 use quorate_wal::{Invalid, Reader, Record};
 
-use crate::base::{Error, ServerOptions, files};
+use crate::base::{Error, ServerOptions};
 use crate::wal::controldata::ControlData;
+use crate::wal::wal_dir::WalDir;
 use crate::wal::{redo, timelines};
 
 /// Bytes of one read. It divides every size of segments.
@@ -22,9 +20,7 @@ const RECORD_HEADER: u64 = 24;
 /// Reads the records of one history. Its calls block.
 #[derive(Debug)]
 pub struct WalScan {
-    dir: PathBuf,
-    history: Lineage,
-    segment_bytes: u64,
+    wal: WalDir,
     reader: Reader,
     /// The last whole record so far.
     pub last: Option<Record>,
@@ -34,9 +30,13 @@ pub struct WalScan {
 
 impl WalScan {
     /// Begins with the record at `from`.
-    pub fn new(dir: PathBuf, history: Lineage, from: Lsn, segment_bytes: u64) -> Self {
-        let reader = Reader::new(from, segment_bytes);
-        Self { dir, history, segment_bytes, reader, last: None, invalid: None }
+    pub fn new(wal: WalDir, from: Lsn) -> Self {
+        let reader = Reader::new(from, wal.history.segment_bytes);
+        Self::with(wal, reader)
+    }
+
+    pub(crate) fn with(wal: WalDir, reader: Reader) -> Self {
+        Self { wal, reader, last: None, invalid: None }
     }
 
     /// Reads on, up to `limit` or the end of the WAL.
@@ -44,16 +44,25 @@ impl WalScan {
     /// # Errors
     /// [`Error::Io`].
     pub fn read_to(&mut self, limit: Lsn) -> Result<(), Error> {
+        self.visit(limit, |_| ControlFlow::Continue(()))
+    }
+
+    /// As [`Self::read_to`], and shows each record to `see`. The scan cannot go on after a break.
+    pub(crate) fn visit(
+        &mut self,
+        limit: Lsn,
+        mut see: impl FnMut(&Record) -> ControlFlow<()>,
+    ) -> Result<(), Error> {
         while self.invalid.is_none() {
             let bytes = self.chunk(self.reader.position(), limit)?;
             if bytes.is_empty() {
                 break;
             }
-            let mut see = |record| {
-                self.last = Some(record);
-                ControlFlow::Continue(())
-            };
-            self.invalid = self.reader.push(&bytes, &mut see).err();
+            match self.reader.push(&bytes, &mut |record| see(self.last.insert(record))) {
+                Ok(ControlFlow::Continue(())) => {}
+                Ok(ControlFlow::Break(())) => break,
+                Err(invalid) => self.invalid = Some(invalid),
+            }
         }
         Ok(())
     }
@@ -65,23 +74,28 @@ impl WalScan {
         self.reader.unfinished().or(invalid).unwrap_or(self.reader.position())
     }
 
-    /// The next bytes from `at` on, from the file that a server would replay. Empty without one.
-    fn chunk(&self, at: Lsn, limit: Lsn) -> Result<Vec<u8>, Error> {
-        let size = self.segment_bytes;
-        let (number, offset) = (at.0 / size, at.0 % size);
-        let file = timelines::parts(self.history.timeline, &self.history.forks)
-            .filter(|(_, begin, end)| begin.0 / size <= number && at < *end)
-            .map(|(it, _, end)| (self.dir.join(timelines::segment_name(it, number, size)), end))
-            .filter(|(path, _)| timelines::has_content(path, number * size))
-            .last();
-        let Some((path, end)) = file else { return Ok(Vec::new()) };
-        let mut bytes =
-            vec![0; end.min(limit).bytes_since(at).min(CHUNK - offset % CHUNK) as usize];
-        let read = |file: File| file.read_at(&mut bytes, offset);
-        let length = files::open(&path).and_then(read).map_err(Error::io("read", &path))?;
-        bytes.truncate(length);
-        Ok(bytes)
+    /// As [`Self::stop`], but the valid pages of an incomplete last record count too. A standby has
+    /// confirmed those to its writer.
+    pub(crate) fn last_byte(&self) -> Lsn {
+        match self.invalid {
+            None => self.reader.position(),
+            Some(invalid) if invalid.is_missing_page() => invalid.at,
+            Some(_) => self.stop(),
+        }
     }
+
+    /// The next bytes from `at` on. Empty at the end of the files.
+    fn chunk(&self, at: Lsn, limit: Lsn) -> Result<Vec<u8>, Error> {
+        self.wal.read(at, limit.bytes_since(at).min(CHUNK - at.0 % CHUNK))
+    }
+}
+
+/// The first complete record from a position on, with its effects.
+pub(crate) fn first_record(wal: WalDir, from: Lsn) -> Result<Option<Record>, Error> {
+    let reader = Reader::with_effects(from, wal.history.segment_bytes);
+    let mut scan = WalScan::with(wal, reader);
+    scan.visit(Lsn(u64::MAX), |_| ControlFlow::Break(()))?;
+    Ok(scan.last)
 }
 
 /// The WAL that a stopped server would replay at its next start.
@@ -103,14 +117,14 @@ impl ReplayableWal {
             timelines::held(dir, Lsn(u64::MAX), size)?.max(control.min_recovery_timeline);
         let history = Lineage { timeline, forks: timelines::forks(dir, timeline)? };
         let from = redo::label(dir).map_or(control.redo, |(redo, _)| redo);
-        let mut scan = WalScan::new(dir.join("pg_wal"), history, from, size);
+        let mut scan = WalScan::new(WalDir::of_data(dir, history, size), from);
         scan.read_to(Lsn(u64::MAX))?;
         Ok(scan.last.take().map(|last| Self { scan, last }))
     }
 
     /// The timeline of the last record.
     pub fn timeline(&self) -> TimelineId {
-        let Lineage { timeline, forks } = &self.scan.history;
+        let Lineage { timeline, forks } = &self.scan.wal.history.lineage;
         forks.iter().find(|(_, end)| self.last.end <= *end).map_or(*timeline, |(it, _)| *it)
     }
 

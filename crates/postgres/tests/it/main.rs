@@ -8,6 +8,7 @@ mod copies;
 mod harness;
 mod lifecycle;
 mod new_writer;
+mod oracle;
 mod prepared;
 mod processes;
 mod recovery;

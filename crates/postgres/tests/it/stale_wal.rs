@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use quorate_core::backup::Lineage;
 use quorate_core::{Lsn, TimelineId};
-use quorate_postgres::{Error, Mode, StaleWal, StreamRequest, WalScan, clear_stale_wal};
+use quorate_postgres::{Error, Mode, StaleWal, StreamRequest, WalDir, WalScan, clear_stale_wal};
 use tempfile::TempDir;
 
 use crate::harness::{Node, directory, node, report};
@@ -72,7 +72,8 @@ impl Written {
     fn replayable(&self) -> usize {
         let dir = self.node.options.data_dir.join("pg_wal");
         let history = Lineage { timeline: TIMELINE, forks: Vec::new() };
-        let mut scan = WalScan::new(dir, history, Lsn(self.start), self.segment as u64);
+        let mut scan =
+            WalScan::new(WalDir::new(dir, history, self.segment as u64), Lsn(self.start));
         scan.read_to(Lsn(u64::MAX)).unwrap();
         scan.last.map_or(0, |record| (record.end.0 - self.start) as usize)
     }
@@ -110,6 +111,7 @@ async fn no_subset_of_lost_pages_lets_replay_pass_the_stream() {
         wal.write(&cut);
         let _ = fs::remove_dir_all(wal.saves());
         let end = wal.replayable();
+        crate::oracle::assert_read_alike(&wal.node.options).await;
         // Incomplete data knows only a lower bound of its end.
         let stale = wal.clear(0, 0).unwrap();
         let mut cleared = wal.read();
@@ -167,9 +169,8 @@ async fn later_segments_are_cleared_only_after_they_are_saved_and_no_repetition_
 async fn sound_wal_stays_and_recycled_bytes_are_not_saved() {
     let wal = Written::records(|_| vec![500; 60]).await;
     let end = wal.replayable();
-    let older = wal.start as usize / wal.segment - 1;
-    let older = wal.file(0).with_file_name(format!("{:08X}{older:016X}", TIMELINE.0));
-    let older = fs::read(older).unwrap();
+    // Real records of earlier positions. A catalog's numbers could look like a position by chance.
+    let older = wal.bytes[..4 * PAGE].repeat(wal.segment / (4 * PAGE));
     let mut recycled = [&wal.bytes[..end], &older[end..], &older].concat();
     // This looks like the length of a record that goes on in the next page.
     recycled[end..end + 4].fill(0x11);

@@ -67,7 +67,7 @@ mod tests {
             unlogged_counter: Lsn(0),
             oldest_commit_time: None,
             system_id: 7,
-            state: "shut down".to_owned(),
+            state: quorate_postgres::ServerState::ShutDown,
             redo: Lsn(1),
             timeline: TimelineId(timeline),
             min_recovery_end: Lsn(0),

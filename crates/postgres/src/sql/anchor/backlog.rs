@@ -2,20 +2,22 @@
 
 use std::collections::BTreeSet;
 use std::fs::OpenOptions;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::ops::{ControlFlow, Range};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
+use quorate_core::backup::Lineage;
 use quorate_core::{Lsn, TimelineId};
-use quorate_wal::{Event, Reader, Record};
+use quorate_wal::{Event, Record};
 use rustix::fs::OFlags;
 
 use super::{Session, state_file, with_files};
-use crate::base::files::{make, open, open_or_make, sync_dir};
-use crate::base::limits::WAL_CHUNK;
+use crate::base::files::{make, open_or_make, sync_dir};
 use crate::base::{Error, ServerOptions};
 use crate::wal::timelines::Position;
+use crate::wal::wal_dir::WalDir;
+use crate::wal::wal_scan::WalScan;
 use crate::wal::{controldata, timelines};
 
 /// A server's WAL up to a position.
@@ -63,7 +65,9 @@ impl Backlog {
         let list = move |it: &ServerOptions| timelines::segments(&it.data_dir.join("pg_wal"), size);
         let present = with_files(&self.options, list).await?;
         let present: BTreeSet<String> = present.into_iter().map(|(name, _)| name).collect();
-        let needed = (from.0 / size..self.end.lsn.0 / size).map(|number| self.name(number));
+        // Decoding reads a segment only from the file that has all of it.
+        let history = self.wal().history;
+        let needed = (from.0 / size..self.end.lsn.0 / size).map(|n| history.name_at(n * size));
         Ok(needed.filter(|name| !present.contains(name)).collect())
     }
 
@@ -123,33 +127,24 @@ impl Backlog {
         range: Range<Lsn>,
         mut test: impl FnMut(&Record) -> Result<bool, Error>,
     ) -> Result<bool, Error> {
-        let mut reader = Reader::new(range.start, self.segment_bytes);
-        let mut chunk = vec![0; WAL_CHUNK];
-        let mut result = Ok(false);
-        for number in range.start.0 / self.segment_bytes.. {
-            let path = self.options.data_dir.join("pg_wal").join(self.name(number));
-            let mut file = open(&path).map_err(Error::io("read", &path))?;
-            while let n @ 1.. = file.read(&mut chunk).map_err(Error::io("read", &path))? {
-                let pushed = reader.push(&chunk[..n], &mut |record| {
-                    result = if record.at < range.end { test(&record) } else { Ok(false) };
-                    match record.end < range.end && matches!(result, Ok(false)) {
-                        true => ControlFlow::Continue(()),
-                        false => ControlFlow::Break(()),
-                    }
-                });
-                if pushed.map_err(|invalid| Error::Anchor(invalid.to_string()))?.is_break() {
-                    return result;
-                }
+        let mut scan = WalScan::new(self.wal(), range.start);
+        let mut result = None;
+        scan.visit(Lsn(u64::MAX), |record| {
+            let passes = if record.at < range.end { test(record) } else { Ok(false) };
+            if record.end < range.end && matches!(passes, Ok(false)) {
+                return ControlFlow::Continue(());
             }
-        }
-        result
+            result = Some(passes);
+            ControlFlow::Break(())
+        })?;
+        result.unwrap_or_else(|| {
+            let missing = || format!("the WAL at {} is missing", scan.last_byte());
+            Err(Error::Anchor(scan.invalid.map_or_else(missing, |invalid| invalid.to_string())))
+        })
     }
 
-    /// Decoding reads a segment from the file of the timeline that has its last byte.
-    fn name(&self, number: u64) -> String {
-        let parts = timelines::parts(self.end.tli, &self.end.forks);
-        let begun = parts.filter(|(_, begin, _)| begin.0 / self.segment_bytes <= number);
-        let timeline = begun.last().map_or(self.end.tli, |(timeline, ..)| timeline);
-        timelines::segment_name(timeline, number, self.segment_bytes)
+    fn wal(&self) -> WalDir {
+        let lineage = Lineage { timeline: self.end.tli, forks: self.end.forks.clone() };
+        WalDir::of_data(&self.options.data_dir, lineage, self.segment_bytes)
     }
 }

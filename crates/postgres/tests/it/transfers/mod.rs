@@ -32,7 +32,7 @@ async fn seeded_rounds() {
     let seeds = std::env::var("QUORATE_PATCH_SEEDS").unwrap_or("0..24".to_owned());
     let (first, end) = seeds.split_once("..").unwrap();
     for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
-        Round { loses_power: seed % 7 < 3 && host::can_lose_power(), ..Round::of(seed) }
+        Round { loses_power: seed % 14 < 7 && host::can_lose_power(), ..Round::of(seed) }
             .run()
             .await;
     }

@@ -15,6 +15,7 @@ use super::host::{Disk, Host, memory};
 use super::load::{Random, TABLES};
 use super::{checks, load};
 use crate::harness::SOON;
+use crate::oracle::assert_read_alike;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Round {
@@ -56,6 +57,7 @@ impl Round {
         let victim = c.as_ref().unwrap_or(&a);
         Box::pin(self.diverge(random, (&a, &b, victim))).await;
         b.promote(3).await;
+        assert_read_alike(&victim.options).await.expect("the WAL has no end");
         tear_pages(victim, random).await;
         if self.every(5, 4) {
             victim.transfers.bookmark(None).await.unwrap();
@@ -79,6 +81,7 @@ impl Round {
             Box::pin(self.compare(random, (victim, &b), end, 9)).await;
         }
         b.stop().await;
+        assert_read_alike(&b.options).await.expect("the WAL has no end");
     }
 
     /// `a` writes, and `b` loses its stream. Ends with `a` and the victim stopped.
@@ -170,6 +173,7 @@ impl Round {
             disk.restore_power();
         }
         assert_eq!(victim.transfers.fork(socket).await.unwrap(), None);
+        assert_read_alike(&victim.options).await;
         // The only bookmark has the end point, also if the patch was interrupted.
         let bookmarks = fs::read(data.join("global/pgsql_tmp.quorate-bookmarks")).unwrap();
         Lsn(u64::from_le_bytes(*bookmarks[512..].first_chunk().unwrap()))

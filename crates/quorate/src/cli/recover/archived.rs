@@ -10,7 +10,7 @@ use quorate_core::human_readable::bytes;
 use quorate_core::limits::FORCED_EPOCH_TIMELINES;
 use quorate_core::state::State;
 use quorate_core::{Lsn, TimelineId};
-use quorate_postgres::{ControlData, StagedWal, WalScan};
+use quorate_postgres::{ControlData, StagedWal, WalDir, WalScan};
 
 use super::copies::{Local, Remark};
 use crate::cli::archive::{failed, reason};
@@ -106,7 +106,8 @@ impl Archived {
         let owner = local.options.run_as.as_ref().map(|user| (user.uid, user.gid));
         let feeder = Feeder::new(store, &self.listing, history.clone(), from, staged.path(), owner);
         feeder.and_then(|mut feeder| feeder.place(self.until)).map_err(failed)?;
-        let mut scan = WalScan::new(staged.path(), history, from, local.control.segment_bytes);
+        let wal = WalDir::new(staged.path(), history, local.control.segment_bytes);
+        let mut scan = WalScan::new(wal, from);
         ensure!(
             local.wal.is_part_of(&scan)?,
             "the archive has other WAL at {from} than this node, as if a copy of the cluster wrote it"

@@ -32,54 +32,7 @@ pub(crate) async fn assert_read_alike(options: &ServerOptions) -> Option<Lsn> {
         let found = ends_with_shutdown(options, (timeline, end), size).await.unwrap();
         assert_eq!(found, dump.ends_with_shutdown(end), "the last record before {end}");
     }
-    old_choosers(options, timeline, size);
     end
-}
-
-/// The rules that `WalDir::file_at` replaces.
-fn old_choosers(options: &ServerOptions, timeline: TimelineId, size: u64) {
-    use std::os::unix::fs::FileExt;
-    let dir = options.data_dir.join("pg_wal");
-    let forks = history(options, timeline).unwrap();
-    let begins = std::iter::once(Lsn(0)).chain(forks.iter().map(|(_, end)| *end));
-    let parts: Vec<_> =
-        forks.iter().copied().chain([(timeline, Lsn(u64::MAX))]).zip(begins).collect();
-    let lineage = quorate_core::backup::Lineage { timeline, forks: forks.clone() };
-    let wal = quorate_postgres::WalDir::new(dir.clone(), lineage.clone(), size);
-    let names =
-        std::fs::read_dir(&dir).unwrap().map(|it| it.unwrap().file_name().into_string().unwrap());
-    let all: Vec<Segment> = names.filter_map(|name| Segment::parse(&name, size)).collect();
-    let path = |it: &Segment| dir.join(it.file_name(size));
-    let has_content = |it: &Segment| {
-        let mut head = [0; 16];
-        std::fs::File::open(path(it)).and_then(|f| f.read_exact_at(&mut head, 0)).is_ok()
-            && head[..2] != [0; 2]
-            && head[8..] == (it.number * size).to_ne_bytes()
-    };
-    let (mut same, mut other) = (0, [0; 4]);
-    for number in all.iter().map(|it| it.number).collect::<std::collections::BTreeSet<_>>() {
-        for at in [number * size, number * size + size / 2, (number + 1) * size - 1] {
-            let begun = || {
-                parts
-                    .iter()
-                    .filter(|(_, begin)| begin.0 / size <= number)
-                    .map(|((timeline, end), _)| (Segment { timeline: *timeline, number }, *end))
-            };
-            let reading = begun().last().map(|it| it.0);
-            assert_eq!(reading, Some(quorate_core::backup::Wal::file_for(&lineage, number, size)));
-            let scan =
-                begun().filter(|(it, end)| at < end.0 && has_content(it)).last().map(|it| it.0);
-            let seam = begun().filter(|(it, _)| has_content(it)).last().map(|it| it.0);
-            let search =
-                all.iter().copied().filter(|it| it.number == number && has_content(it)).max();
-            let new = wal.file_at(Lsn(at)).map(|it| it.0);
-            same += 1;
-            for (i, old) in [reading.filter(has_content), scan, seam, search].iter().enumerate() {
-                other[i] += i32::from(old.as_ref().map(path) != new);
-            }
-        }
-    }
-    println!("CHOOSERS {same} {other:?}");
 }
 
 struct Dump<'a> {

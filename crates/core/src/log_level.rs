@@ -15,7 +15,32 @@ pub const REASON: &str = "Quorate needs PostgreSQL's warnings in the log, to not
                           stop waiting for standbys";
 
 /// Whether this value of this setting hides warnings from the log.
+///
+/// From PostgreSQL 19 on, the value is a list with levels for types of processes, such as
+/// `warning, backend:error`. Every entry counts, because workers and walsenders commit too.
 pub fn hides_warnings(name: &[u8], value: &[u8]) -> bool {
-    name.eq_ignore_ascii_case(NAME.as_bytes())
-        && TOO_HIGH.iter().any(|level| value.eq_ignore_ascii_case(level.as_bytes()))
+    let is_too_high =
+        |word: &[u8]| TOO_HIGH.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()));
+    let mut words = value.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
+    name.eq_ignore_ascii_case(NAME.as_bytes()) && words.any(is_too_high)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_entry_of_a_list_counts() {
+        for (value, hides) in [
+            ("warning", false),
+            ("LOG", true),
+            ("warning,backend:error", true),
+            (r#" "Backend:FATAL" , "WARNING""#, true),
+            ("error, backend:warning", true),
+            ("warning, syslogger:debug1, autovacuum:notice", false),
+        ] {
+            assert_eq!(hides_warnings(NAME.as_bytes(), value.as_bytes()), hides, "{value}");
+        }
+        assert!(!hides_warnings(b"client_min_messages", b"error"));
+    }
 }

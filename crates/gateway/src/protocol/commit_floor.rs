@@ -80,14 +80,14 @@ pub(crate) fn lowers(script: &Script, sql: &[u8], floor: SynchronousCommit) -> O
     }
     let level = log_level::NAME.as_bytes();
     let may_hide = |value: Option<_>| value.is_none_or(|it| log_level::hides_warnings(level, it));
-    if assignments(script, sql, level).any(may_hide) {
+    if assignments(script, sql, level, list).any(may_hide) {
         return Some(Lowers::Logging);
     }
     if floor == SynchronousCommit::Off {
         return None;
     }
     // PostgreSQL rejects unknown values, but a value may be spelled with escapes.
-    assignments(script, sql, NAME).find_map(|value| match value.and_then(parse) {
+    assignments(script, sql, NAME, first_word).find_map(|value| match value.and_then(parse) {
         Some(value) => (value < floor).then_some(Lowers::To(value)),
         None => Some(Lowers::Unseen),
     })
@@ -127,13 +127,14 @@ fn assignments<'a>(
     script: &'a Script,
     sql: &'a [u8],
     name: &'a [u8],
+    read: ReadValue,
 ) -> impl Iterator<Item = Option<&'a [u8]>> {
     let updates = script.leaves.has(Leaves::UNKNOWN_SETTING) && contains(sql, b"pg_settings");
     positions(sql, name).filter_map(move |at| {
         let rest = &sql[at + name.len()..];
         let is_in_longer_name =
             sql[..at].last().into_iter().chain(rest.first()).any(|b| is_word(*b));
-        match assigned_value(rest, script.configures) {
+        match assigned_value(rest, script.configures, read) {
             _ if is_in_longer_name => None,
             Assigned::Nothing => updates.then_some(None),
             Assigned::Unseen => Some(None),
@@ -205,7 +206,10 @@ enum Assigned<'a> {
     Unseen,
 }
 
-fn assigned_value(rest: &[u8], configures: bool) -> Assigned<'_> {
+/// Reads the value at the beginning of a text. `None` if it is not written out.
+type ReadValue = fn(&[u8]) -> Option<&[u8]>;
+
+fn assigned_value(rest: &[u8], configures: bool, read: ReadValue) -> Assigned<'_> {
     // Closing quotes after the name. Within a string literal they are doubled.
     let quote = rest.iter().take_while(|b| matches!(b, b'\'' | b'"')).count();
     let rest = skip_blanks(&rest[quote..]);
@@ -221,7 +225,7 @@ fn assigned_value(rest: &[u8], configures: bool) -> Assigned<'_> {
         }
         [b',', value @ ..] if configures || quote > 0 => {
             let value = skip_blanks(value);
-            return match first_word(value) {
+            return match read(value) {
                 Some(word) => Assigned::Value(word),
                 // In a query that lists settings, another name follows.
                 None if configures => Assigned::Unseen,
@@ -230,7 +234,7 @@ fn assigned_value(rest: &[u8], configures: bool) -> Assigned<'_> {
         }
         _ => return Assigned::Nothing,
     };
-    match first_word(value) {
+    match read(value) {
         Some(word) if word.eq_ignore_ascii_case(b"default") => Assigned::Nothing,
         Some(word) => Assigned::Value(word),
         None => Assigned::Unseen,
@@ -245,6 +249,29 @@ fn first_word(text: &[u8]) -> Option<&[u8]> {
     let (word, rest) = text.split_at(len);
     let closed = quote == 0 || matches!(rest.first(), Some(b'\'' | b'"'));
     (len > 0 && closed).then_some(word)
+}
+
+/// A list of levels, in one literal or in several: `'warning, backend:info'` or
+/// `warning, 'backend:info'`.
+fn list(text: &[u8]) -> Option<&[u8]> {
+    let mut rest = after_entry(text)?;
+    while let [b',', next @ ..] = skip_blanks(rest) {
+        rest = after_entry(skip_blanks(next))?;
+    }
+    Some(&text[..text.len() - rest.len()])
+}
+
+/// The text after a word, or after a literal without escapes.
+fn after_entry(text: &[u8]) -> Option<&[u8]> {
+    let is_quote = |b: &u8| matches!(b, b'\'' | b'"');
+    let quotes = text.iter().take_while(|b| is_quote(b)).count();
+    let is_within = |b: &&u8| is_word(**b) || quotes > 0 && b":, ".contains(b);
+    let len = text[quotes..].iter().take_while(is_within).count();
+    let (closing, rest) = text[quotes + len..].split_at_checked(quotes)?;
+    // A prefix such as `E` allows escapes, and a literal can continue after a line break or `||`.
+    let has_prefix = quotes == 0 && len == 1;
+    let continues = !rest.starts_with(b"'") && matches!(skip_blanks(rest), [b'\'' | b'|', ..]);
+    (len > 0 && closing.iter().all(is_quote) && !has_prefix && !continues).then_some(rest)
 }
 
 /// Skips blanks and comments.
@@ -339,7 +366,19 @@ mod tests {
             ("ALTER ROLE app IN DATABASE shop SET log_min_messages TO 'log'", true),
             ("ALTER SYSTEM SET log_min_messages = panic", true),
             ("SELECT set_config('log_min_messages', $1, true)", true),
+            ("SET log_min_messages = 'warning,backend:error'", true),
+            ("SET log_min_messages = warning, 'backend:error'", true),
+            ("SET log_min_messages = 'warning' /* */ , \"backend:LOG\"", true),
+            (r"SET log_min_messages = warning, E'backend:\145rror'", true),
+            ("SET log_min_messages = warning, $$backend:error$$", true),
+            ("SET log_min_messages = 'warning,'\n'backend:error'", true),
+            ("SET log_min_messages = E'error'", true),
             ("SET log_min_messages = debug1", false),
+            ("SET log_min_messages = 'warning, autovacuum:debug1'; SELECT 'error'", false),
+            ("SET log_min_messages = warning, 'autovacuum:debug1'", false),
+            ("SELECT set_config('log_min_messages', 'warning, startup:info', true)", false),
+            ("DO $$BEGIN EXECUTE 'SET log_min_messages = notice'; END$$", false),
+            ("SET log_min_messages TO DEFAULT", false),
             ("ALTER ROLE app RESET log_min_messages", false),
         ] {
             let expected = is_rejected.then_some(Lowers::Logging);

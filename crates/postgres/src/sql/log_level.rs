@@ -11,9 +11,9 @@ const OWNERS: &str = "\
 SELECT concat('ROLE ', coalesce(quote_ident(rolname), 'ALL'), ' IN DATABASE ' || quote_ident(datname))
 FROM pg_db_role_setting LEFT JOIN pg_roles r ON r.oid = setrole
   LEFT JOIN pg_database d ON d.oid = setdatabase
-WHERE lower(setconfig::text) ~ '[{,]log_min_messages=(:levels)[,}]'
+WHERE EXISTS (SELECT FROM unnest(setconfig) pair WHERE pair ~* '^log_min_messages=.*:levels')
   AND rolname IS DISTINCT FROM 'quorate_apply'
-UNION ALL SELECT 'SYSTEM' WHERE current_setting('log_min_messages') ~ '^(:levels)$'";
+UNION ALL SELECT 'SYSTEM' WHERE current_setting('log_min_messages') ~* ':levels'";
 
 impl Admin {
     /// Resets each `log_min_messages` above `warning`. `on_reset` gets each statement that succeeded.
@@ -22,7 +22,8 @@ impl Admin {
     /// [`Error::Connect`], [`Error::Sql`]. The other settings are reset nevertheless.
     pub async fn reset_log_levels(&self, on_reset: impl Fn(&str)) -> Result<(), Error> {
         const ACTION: &str = "reset a log_min_messages that hides warnings";
-        let sql = OWNERS.replace(":levels", &TOO_HIGH.join("|"));
+        // As whole words, because the value may be a list.
+        let sql = OWNERS.replace(":levels", &format!(r"\m({})\M", TOO_HIGH.join("|")));
         let mut result = Ok(());
         for row in self.questions.ask("look up log_min_messages", &sql).await?.rows {
             let owner: String = need(&row, 0, "a role")?;

@@ -216,8 +216,10 @@ impl Replay {
 
     /// Whether replay waits for the end of a query.
     pub fn is_in_conflict(&self) -> bool {
+        const CONFLICTS: [&str; 4] =
+            ["IPC:RecoveryConflict", "Lock:", "BufferPin:", "Buffer:BufferCleanup"];
         let wait = self.wait.as_deref().unwrap_or_default();
-        ["IPC:RecoveryConflict", "Lock:", "BufferPin:"].iter().any(|kind| wait.starts_with(kind))
+        CONFLICTS.iter().any(|kind| wait.starts_with(kind))
     }
 }
 

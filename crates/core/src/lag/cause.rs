@@ -111,9 +111,10 @@ pub fn cause(
         (_, event) if event.starts_with("RecoveryConflict") => {
             of(Kind::Query, format!("replay waits for a statement ({event}){query}"))
         }
-        ("BufferPin", _) => of(
+        // PostgreSQL 19 has renamed this event.
+        ("BufferPin", event) | ("Buffer", event @ "BufferCleanup") => of(
             Kind::Query,
-            format!("replay waits for a buffer that a statement has pinned (BufferPin){query}"),
+            format!("replay waits for a buffer that a statement has pinned ({event}){query}"),
         ),
         ("Lock", event) => of(
             Kind::Lock,
@@ -212,6 +213,7 @@ mod tests {
             ("IPC:RecoveryPause", Kind::Paused),
             ("IPC:RecoveryConflictSnapshot", Kind::Query),
             ("BufferPin:BufferPin", Kind::Query),
+            ("Buffer:BufferCleanup", Kind::Query),
             ("Lock:relation", Kind::Lock),
             ("IO:DataFileRead", Kind::Io),
         ] {
@@ -222,6 +224,18 @@ mod tests {
             "replay waits for a statement (RecoveryConflictSnapshot). Process 7 on the standby has \
              the oldest transaction, open for 45 s"
         );
+    }
+
+    #[test]
+    fn a_pinned_buffer_is_a_conflict_under_each_of_its_names() {
+        for (wait, is_conflict) in [
+            ("BufferPin:BufferPin", true),
+            ("Buffer:BufferCleanup", true),
+            ("Buffer:BufferExclusive", false),
+        ] {
+            let replay = Replay { wait: Some(wait.to_owned()), ..Replay::default() };
+            assert_eq!(replay.is_in_conflict(), is_conflict, "{wait}");
+        }
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! Reports a migration's locks, its work, and its effect on replicas and subscribers. Knows
-//! PostgreSQL 15 to 18, but only the SQL text, and so not the size of tables.
+//! PostgreSQL 15 to 19, but only the SQL text, and so not the size of tables.
 //!
 //! Locks and rewrites follow PostgreSQL's documentation (chapters "Explicit Locking" and "ALTER
 //! TABLE"). A statement that the check does not know is `Unknown`, never `Harmless`.
@@ -289,12 +289,24 @@ fn effect(words: &Words) -> Effect {
             "rebuilds indexes; statements that would use them wait",
             "REINDEX … CONCURRENTLY",
         ),
+        "repack" if words.has_option("concurrently") => Effect {
+            log: true,
+            work: "copies the table and its indexes, and blocks other sessions only to swap the files",
+            weight: Weight::Moment,
+            lock: Lock::All,
+            ..Effect::HARMLESS
+        },
+        "repack" => Effect::rewrite(
+            Lock::All,
+            "rewrites the table and all its indexes",
+            "REPACK (CONCURRENTLY), which blocks other sessions only at its end",
+        ),
         "cluster" => Effect::rewrite(
             Lock::All,
             "rewrites the table and all its indexes",
             "pg_repack or pg_squeeze, which do not block other sessions",
         ),
-        "vacuum" if words.has("full") => Effect::rewrite(
+        "vacuum" if words.has("full") || words.has_option("full") => Effect::rewrite(
             Lock::All,
             "rewrites the table and all its indexes",
             "VACUUM, or pg_repack, which does not block other sessions",

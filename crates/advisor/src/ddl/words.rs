@@ -58,6 +58,13 @@ impl Words {
         self.all.iter().any(|w| w.piece == Piece::Word && w.depth == 0 && w.text == word)
     }
 
+    /// Whether an option in brackets is on, as in `VACUUM (FULL)`.
+    pub(super) fn has_option(&self, option: &str) -> bool {
+        let mut rest = self.all.iter().skip_while(|w| w.depth != 1 || w.text != option);
+        let is_off = |value: &str| ["false", "off", "0"].contains(&value);
+        rest.next().is_some() && !rest.next().is_some_and(|value| is_off(&value.text))
+    }
+
     /// The actions of an ALTER TABLE: the parts between commas outside of brackets, after the first
     /// `skip` pieces.
     pub(super) fn parts(&self, skip: usize) -> Vec<Part<'_>> {

@@ -65,7 +65,7 @@ const ACTING: &str = "set_config lowrite lo_creat lo_export lo_from_bytea lo_imp
     pg_create_ pg_copy_ pg_drop_ pg_switch_wal pg_promote pg_reload_conf pg_rotate_logfile \
     pg_wal_replay_ pg_cancel_backend pg_terminate_backend pg_log_ pg_backup_ pg_stat_reset \
     pg_stat_force_next_flush pg_import_system_collations brin_ gin_clean_pending_list cursor_to_xml \
-    table_to_xml schema_to_xml database_to_xml";
+    table_to_xml schema_to_xml database_to_xml pg_clear_ pg_restore_ pg_sync_replication_slots";
 
 impl Reach {
     /// The session state that PostgreSQL can list.

@@ -109,6 +109,7 @@ impl QuorumWait {
                 Verb::Select
                     | Verb::Show(_)
                     | Verb::Checkpoint
+                    | Verb::Wait
                     | Verb::Vacuum
                     | Verb::Begin(_)
                     | Verb::Commit { .. }

@@ -118,7 +118,7 @@ pub(crate) fn tells_nothing(script: &Script) -> bool {
 }
 
 /// Whether a statement that is no read still means the same on a replica as on the writer:
-/// transaction control, cursors and settings.
+/// transaction control, cursors and settings. `WAIT FOR LSN` is about the server of its transaction.
 pub(crate) fn is_neutral(verb: Verb, text: &[u8]) -> bool {
     matches!(
         verb,
@@ -138,6 +138,7 @@ pub(crate) fn is_neutral(verb: Verb, text: &[u8]) -> bool {
             | Verb::Close(_)
             | Verb::Deallocate(_)
             | Verb::Discard(_)
+            | Verb::Wait
             | Verb::Empty
     ) || match verb {
         Verb::SetTransaction(modes) => modes.on_standby(),
@@ -191,6 +192,7 @@ pub(crate) fn takes_snapshot(verb: Verb) -> bool {
             | Verb::Notify
             | Verb::Deallocate(_)
             | Verb::Checkpoint
+            | Verb::Wait
     )
 }
 

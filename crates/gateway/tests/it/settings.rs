@@ -108,6 +108,15 @@ async fn local_and_rolled_back_settings_do_not_stay(mode: Mode) -> Result<()> {
 
 async fn every_way_to_change_a_setting_is_followed(mode: Mode) -> Result<()> {
     let door = Door::with(mode, |wanted| wanted.pool.size = 1).await?;
+    // Version 19 has only standard strings.
+    let of_version = match door
+        .value("SELECT current_setting('server_version_num')::int < 190000")
+        .await?
+        .as_str()
+    {
+        "t" => ("SET standard_conforming_strings = off", "standard_conforming_strings", "off"),
+        _ => ("SET backslash_quote = off", "backslash_quote", "off"),
+    };
     for (sql, name, value) in [
         ("SET TIME ZONE 'Asia/Tokyo'", "timezone", "Asia/Tokyo"),
         ("SET SESSION TIME ZONE DEFAULT", "timezone", ""),
@@ -124,7 +133,7 @@ async fn every_way_to_change_a_setting_is_followed(mode: Mode) -> Result<()> {
         ("SET \"work_mem\" TO '7MB'", "work_mem", "7MB"),
         ("SET datestyle = 'German'", "datestyle", "German, DMY"),
         ("SET application_name = 'the app'", "application_name", "the app"),
-        ("SET standard_conforming_strings = off", "standard_conforming_strings", "off"),
+        of_version,
     ] {
         let (mut a, mut b) = (door.raw().await?, door.raw().await?);
         let show = format!("SHOW {name}");

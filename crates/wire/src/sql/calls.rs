@@ -87,6 +87,7 @@ impl Scan<'_> {
             }
             Keyword::Zone => before.keyword != Keyword::Time,
             Keyword::First | Keyword::Next => before.keyword != Keyword::Fetch,
+            Keyword::Over => before.keyword != Keyword::Nulls,
             Keyword::Set => before.keyword != Keyword::Update,
             _ => true,
         }

@@ -59,8 +59,8 @@ const REPLICATED: &str = "\
     pg_statistic_ext pg_statistic_ext_data pg_subscription pg_subscription_rel pg_tablespace \
     pg_transform pg_trigger pg_ts_config pg_ts_config_map pg_ts_dict pg_ts_parser \
     pg_ts_template pg_type pg_user_mapping \
-    pg_group pg_indexes pg_matviews pg_policies pg_publication_tables pg_roles pg_rules \
-    pg_seclabels pg_shadow pg_stats pg_stats_ext pg_stats_ext_exprs pg_tables \
+    pg_group pg_indexes pg_matviews pg_policies pg_publication_sequences pg_publication_tables \
+    pg_roles pg_rules pg_seclabels pg_shadow pg_stats pg_stats_ext pg_stats_ext_exprs pg_tables \
     pg_timezone_abbrevs pg_timezone_names pg_user pg_user_mappings pg_views \
     pg_lsn pg_snapshot pg_node_tree pg_ndistinct pg_dependencies pg_mcv_list \
     pg_ddl_command pg_database_owner pg_read_all_data pg_write_all_data";

@@ -81,10 +81,15 @@ impl Scan<'_> {
             Keyword::Notify => self.plain_write(Verb::Notify),
             Keyword::Lock => self.plain_write(Verb::Lock),
             Keyword::Checkpoint => self.plain_write(Verb::Checkpoint),
+            Keyword::Wait => {
+                self.script.returns_rows = true;
+                self.plain_write(Verb::Wait)
+            }
             Keyword::Vacuum
             | Keyword::Analyze
             | Keyword::Analyse
             | Keyword::Cluster
+            | Keyword::Repack
             | Keyword::Reindex => self.plain_write(Verb::Vacuum),
             Keyword::Alter
             | Keyword::Drop

@@ -135,9 +135,11 @@ keywords! {
         Next = "next",
         No = "no",
         Notify = "notify",
+        Nulls = "nulls",
         Operator = "operator",
         Option = "option",
         Ordinality = "ordinality",
+        Over = "over",
         Partition = "partition",
         Plans = "plans",
         Prepare = "prepare",
@@ -149,6 +151,7 @@ keywords! {
         Refresh = "refresh",
         Reindex = "reindex",
         Release = "release",
+        Repack = "repack",
         Repeatable = "repeatable",
         Replace = "replace",
         Reset = "reset",
@@ -180,6 +183,7 @@ keywords! {
         Varying = "varying",
         Verbose = "verbose",
         View = "view",
+        Wait = "wait",
         Work = "work",
         Write = "write",
         Xml = "xml",
@@ -210,16 +214,16 @@ const FREE: &str = "\
     generated granted graph groups handler header hour identity if ignore ilike immediate \
     immutable implicit include including increment indent index indexes inherit inherits inline \
     inner input insensitive instead invoker is isnull join json keep keys label language large \
-    last leakproof left like location locked logged mapping match matched materialized maxvalue \
+    last leakproof left like location locked logged lsn mapping match matched materialized maxvalue \
     method minute minvalue mode month name natural nested new nfc nfd nfkc nfkd node normalized \
-    nothing notnull nowait nulls object objects of off oids old omit omitted options others \
-    outer over overlaps overriding owned owner parallel parameter parser partial passing \
+    nothing notnull nowait object objects of off oids old omit omitted options others \
+    outer overlaps overriding owned owner parallel parameter parser partial passing \
     password path period periods plan policy preceding preserve prior privileges procedural \
     procedures program properties property publication quote quotes range recheck ref \
-    referencing relationship relative rename repack replica respect restart restrict return \
+    referencing relationship relative rename replica respect restart restrict return \
     returns right rollup routine routines rows rule scalar schemas scroll search second sequence \
     server similar simple skip snapshot source sql stable standalone statement statistics \
     storage stored strict string strip subscription support sysid system tables tablespace \
     target template text ties transform trigger trusted type types uescape unbounded \
     unconditional unencrypted unknown unlogged until valid validate validator value version \
-    vertex views virtual volatile wait whitespace within without wrapper year yes";
+    vertex views virtual volatile whitespace within without wrapper year yes";

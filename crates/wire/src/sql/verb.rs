@@ -104,12 +104,14 @@ pub enum Verb {
     Do,
     /// `LOAD`.
     Load,
-    /// `VACUUM`, `ANALYZE`, `CLUSTER` or `REINDEX`.
+    /// `VACUUM`, `ANALYZE`, `CLUSTER`, `REPACK` or `REINDEX`.
     Vacuum,
     /// `CREATE`, `ALTER`, `DROP`, `TRUNCATE`, `GRANT` and other statements that change the schema.
     Ddl,
     /// `CHECKPOINT`.
     Checkpoint,
+    /// `WAIT FOR LSN`.
+    Wait,
     /// Another statement, or one that cannot be read.
     Other,
 }

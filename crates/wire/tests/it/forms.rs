@@ -191,8 +191,11 @@ fn the_session() {
         ("CLOSE ALL", "read leaves clears-listen-or-hold"),
         ("LOCK TABLE t", "Keyword"),
         ("VACUUM (ANALYZE) t", "Keyword"),
+        ("REPACK (CONCURRENTLY) t USING INDEX i", "Keyword"),
+        ("WAIT FOR LSN '0/1' WITH (MODE 'primary_flush')", "Keyword"),
+        ("INSERT INTO t VALUES (1) ON CONFLICT (id) DO SELECT FOR UPDATE RETURNING *", "Keyword"),
         ("CHECKPOINT", "Keyword"),
-        ("WAIT FOR LSN '0/0'", "UnknownStatement leaves unknown ends"),
+        ("PONDER '0/0'", "UnknownStatement leaves unknown ends"),
     ]);
     assert_eq!(see("DISCARD SEQUENCES").first, Verb::Discard(Discard::Sequences));
     assert_eq!(see("UNLISTEN a").first, Verb::Unlisten { all: false });

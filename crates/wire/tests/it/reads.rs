@@ -12,6 +12,8 @@ fn reads() {
         "TABLE t",
         "TABLE ONLY public.t",
         "SELECT count(*) FILTER (WHERE a > 1), sum(b) OVER (PARTITION BY a ORDER BY b) FROM t",
+        "SELECT lag(a) IGNORE NULLS OVER (ORDER BY b), lead(a) RESPECT NULLS OVER () FROM t",
+        "SELECT error_on_null(tid_block(ctid)), to_regdatabase('shop') FROM t",
         "SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY a) FROM t",
         "SELECT a FROM t GROUP BY (a), GROUPING SETS ((a), ()) HAVING count(*) > 1",
         "SELECT a FROM t GROUP BY CUBE (a, b), ROLLUP (c)",

@@ -11,8 +11,8 @@ use super::Exchange;
 const ENDS: [&[u8]; 3] = [b"COMMIT", b"ROLLBACK", b"PREPARE TRANSACTION"];
 
 /// The same for statements that may commit by themselves, if they are first in their transaction.
-const MAY_COMMIT: [&[u8]; 7] =
-    [b"VACUUM", b"DISCARD ALL", b"CLUSTER", b"REINDEX", b"CREATE ", b"ALTER ", b"DROP "];
+const MAY_COMMIT: [&[u8]; 8] =
+    [b"VACUUM", b"DISCARD ALL", b"CLUSTER", b"REPACK", b"REINDEX", b"CREATE ", b"ALTER ", b"DROP "];
 
 /// The effect of the answered Execute messages since the client's last Sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

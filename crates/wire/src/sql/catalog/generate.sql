@@ -1,11 +1,11 @@
--- Prints the two lists beside this file. Run against an empty PostgreSQL 15 or newer:
+-- Prints the two lists beside this file. Run against the newest PostgreSQL, empty:
 --   psql -XAtq -v list=replica -f generate.sql > replica.txt
 --   psql -XAtq -v list=writer  -f generate.sql > writer.txt
 -- `replica`: functions of pg_catalog that a standby may run for a client that asked the cluster.
 -- `writer`: the others that leave nothing behind in a session.
 -- In neither list: what may leave session state, what runs SQL given as text, internals, and
 -- pg_stat_*, which the code knows by its prefix.
--- Both lists end up sorted and unique; names that only newer versions have are added below.
+-- Both lists end up sorted and unique. Keep the names that only older versions have.
 
 create temp table f as
   select proname::text as name,
@@ -39,7 +39,8 @@ insert into local values ('^pg_(stat|stat_get|current|last|replication|logical|w
   ('^(pg_config|pg_available|pg_extension_update|pg_get_replication|pg_get_publication_tables)'),
   ('^(pg_my_temp|pg_tablespace_(location|databases)|pg_settings_get|pg_hba|pg_ident_file|pg_is_in)'),
   ('^(txid_(current|status)|inet_(client|server)_|current_setting$|set_config$)'),
-  ('^(table|schema|database|query|cursor)_to_xml'), ('^(age_internal|pg_get_wal|mxid_age)');
+  ('^(table|schema|database|query|cursor)_to_xml'), ('^(age_internal|pg_get_wal|mxid_age)'),
+  ('^(system_user|pg_numa_|pg_split_walfile|pg_get_publication_sequences)');
 
 -- Volatile and harmless: time, chance, sleeping, sizes of what is replicated.
 create temp table harmless(name text);

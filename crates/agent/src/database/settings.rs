@@ -147,15 +147,15 @@ impl Config {
         self.change_settings(|settings| settings.sized = sized);
     }
 
-    /// The settings of a spare, at least as high as its control file demands. They are not sized,
-    /// because the node's own server has the host's memory.
-    pub fn spare_settings(&self, control: Option<&ControlData>) -> Settings {
+    /// The settings of a spare, at least as high as its control file demands in its major version.
+    /// They are not sized, because the node's own server has the host's memory.
+    pub fn spare_settings(&self, data: Option<(&ControlData, u32)>) -> Settings {
         let mut settings = Settings {
             parameters: self.cluster.borrow().document().parameters(),
             ..Settings::default()
         };
-        for (name, least) in control.map(|control| lowered(&settings, control)).unwrap_or_default()
-        {
+        let lowered = data.map(|(control, major)| lowered(&settings, control, major));
+        for (name, least) in lowered.unwrap_or_default() {
             settings.parameters.insert(name.to_owned(), least.to_string());
         }
         settings
@@ -265,7 +265,7 @@ impl Config {
     ) -> Settings {
         let mut settings = settings.clone();
 
-        let lowered = lowered(&settings, control);
+        let lowered = lowered(&settings, control, self.options.install.major());
         for (name, least) in &lowered {
             tracing::info!(
                 name,
@@ -318,27 +318,29 @@ impl Config {
     /// restart to apply them.
     pub async fn lowers(&self, settings: &Settings) -> Result<bool, Error> {
         let control = quorate_postgres::read_control_data(&self.options).await?;
-        Ok(!lowered(settings, &control).is_empty())
+        Ok(!lowered(settings, &control, self.options.install.major()).is_empty())
     }
 }
 
 /// Settings that must not be lower on a standby than on its writer: the name in the control file,
-/// the name of the setting, and its default.
-const AT_LEAST_THE_WRITERS: [(&str, &str, u64); 5] = [
-    ("max_connections", "max_connections", 100),
-    ("max_worker_processes", "max_worker_processes", 8),
-    ("max_wal_senders", "max_wal_senders", 32),
-    ("max_prepared_xacts", "max_prepared_transactions", 0),
-    ("max_locks_per_xact", "max_locks_per_transaction", 64),
-];
+/// the name of the setting, and its default in this major version.
+fn at_least_the_writers(major: u32) -> [(&'static str, &'static str, u64); 5] {
+    [
+        ("max_connections", "max_connections", 100),
+        ("max_worker_processes", "max_worker_processes", 8),
+        ("max_wal_senders", "max_wal_senders", 32),
+        ("max_prepared_xacts", "max_prepared_transactions", 0),
+        ("max_locks_per_xact", "max_locks_per_transaction", if major < 19 { 64 } else { 128 }),
+    ]
+}
 
 /// Settings that are lower than the writer's were, with the writer's values.
-fn lowered(settings: &Settings, control: &ControlData) -> Vec<(&'static str, u64)> {
+fn lowered(settings: &Settings, control: &ControlData, major: u32) -> Vec<(&'static str, u64)> {
     let asked = |name: &str, default: u64| match settings.parameters.get(name) {
         Some(value) => value.trim().parse::<u64>().ok(),
         None => Some(default),
     };
-    AT_LEAST_THE_WRITERS
+    at_least_the_writers(major)
         .iter()
         .filter_map(|(in_control, name, default)| {
             let had = *control.least.get(in_control)?;

@@ -119,7 +119,7 @@ impl Spare {
                 quorate_postgres::kill_leftovers(&self.options)?;
                 quorate_postgres::write_settings(
                     &self.options,
-                    &database.config.spare_settings(Some(&control)),
+                    &database.config.spare_settings(Some((&control, self.options.install.major()))),
                 )?;
                 self.process.start_spare(upstream).await?;
             }

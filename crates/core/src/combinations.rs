@@ -305,6 +305,7 @@ pub fn in_use_with(state: &State, reported: impl IntoIterator<Item = (Use, Strin
         kind != Use::Tablespace
             && (name.starts_with(crate::upgrade::PREFIX)
                 || kind == Use::Slot && crate::slots::anchor::is_own(name)
+                || kind == Use::Slot && name == crate::slots::CONFLICT_DETECTION
                 || state.copies.values().any(|copy| name.starts_with(&copy.prefix()))
                 || state.streams.values().any(|stream| stream.has_slot() && stream.slot() == name)
                 || kind == Use::Slot && state.slots.get(name).is_some_and(SlotRecord::is_whole))

@@ -46,6 +46,10 @@ use crate::limits::{
     PG_NAME_MAX, SLOT_BUDGET_MIN, SLOT_WORDS_MAX, SLOTS_ADOPTED_MAX, SLOTS_CARRIED_MAX,
 };
 
+/// The slot with which PostgreSQL 19 keeps dead rows for subscriptions with `retain_dead_tuples`. It
+/// keeps no WAL, only PostgreSQL can drop it, and each new writer creates its own.
+pub const CONFLICT_DETECTION: &str = "pg_conflict_detection";
+
 /// Quorate's policy for a slot that exceeds its budget.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -203,6 +207,11 @@ impl Slot {
     /// The position that its consumer has reached.
     pub fn reached(&self) -> Option<Lsn> {
         self.confirmed.or(self.restart)
+    }
+
+    /// Whether it is [`CONFLICT_DETECTION`]. Before version 19, a user's slot may have that name.
+    pub fn detects_conflicts(&self) -> bool {
+        self.name == CONFLICT_DETECTION && self.restart.is_none()
     }
 }
 

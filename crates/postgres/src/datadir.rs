@@ -10,6 +10,7 @@ pub mod host;
 pub(crate) mod own_archiving;
 pub mod page_cache;
 pub(crate) mod settings_trial;
+pub(crate) mod slot_files;
 pub(crate) mod tablespace_directory;
 pub(crate) mod tablespaces;
 pub mod unlogged_files;

@@ -429,6 +429,12 @@ pub async fn drop_by_person(node: &Node, name: &str) -> Result<String, String> {
     if slot.temporary {
         return Err(format!("slot {name} is temporary: PostgreSQL drops it at session end"));
     }
+    if slot.detects_conflicts() {
+        return Err(format!(
+            "slot {name} belongs to PostgreSQL, which drops it when no subscription has \
+             retain_dead_tuples"
+        ));
+    }
     let state = node.parts.consensus.state();
     let document = state.document();
     let term = node.parts.gate.term().filter(|t| *t == state.authority.term);

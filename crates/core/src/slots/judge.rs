@@ -119,7 +119,9 @@ impl Judge {
                 over(&mut standing, waited, view.paused)
             }
             Some(budget) => within(&mut standing, budget),
-            None if slot.temporary || slot.synced => passing(&mut standing),
+            None if slot.temporary || slot.synced || slot.detects_conflicts() => {
+                passing(&mut standing)
+            }
             None => unknown(&mut standing, short),
         };
         (standing, drop)
@@ -261,6 +263,9 @@ fn within(standing: &mut SlotStanding, budget: Budget) -> bool {
 fn passing(standing: &mut SlotStanding) -> bool {
     let why = match standing.slot.temporary {
         true => "the slot ends with its session",
+        false if standing.slot.detects_conflicts() => {
+            "PostgreSQL uses the slot for subscriptions with retain_dead_tuples"
+        }
         false => "PostgreSQL synchronizes the slot from the writer",
     };
     let text = format!("{}: {why}", standing.keeps());

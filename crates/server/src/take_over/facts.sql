@@ -55,7 +55,7 @@ SELECT jsonb_build_object(
         SELECT DISTINCT locale FROM pg_database, unnest(ARRAY[datcollate::text, datctype::text]) locale
         WHERE locale !~* '^(C|POSIX|C\.utf-?8)$'),
     'tablespaces', ARRAY(SELECT pg_tablespace_location(oid) FROM pg_tablespace WHERE oid >= 16384),
-    'slots', ARRAY(SELECT slot_name FROM pg_replication_slots WHERE NOT temporary ORDER BY 1),
+    'slots', ARRAY(SELECT slot_name FROM pg_replication_slots WHERE NOT temporary AND slot_name <> 'pg_conflict_detection' ORDER BY 1),
     'subscriptions', ARRAY(
         SELECT subname FROM pg_subscription WHERE lower(subsynccommit) NOT IN ('on', 'true', 'yes', '1', 'remote_apply') ORDER BY 1),
     'standbys', (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walsender' AND datid IS NULL),

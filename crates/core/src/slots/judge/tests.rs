@@ -66,6 +66,14 @@ impl Server {
 }
 
 #[test]
+fn the_slot_for_conflict_detection_needs_no_owner() {
+    let name = crate::slots::CONFLICT_DETECTION;
+    let level = |slot: Slot| Server::new(&[]).see(&[slot], 1000, 0).0[0].level;
+    assert_eq!(level(Slot { name: name.to_owned(), ..Slot::default() }), Level::Fine);
+    assert_eq!(level(slot(name, 900)), Level::Unknown, "a user's slot before version 19");
+}
+
+#[test]
 fn auto_slots_above_their_budget_are_dropped_after_a_while_largest_excess_first() {
     let auto = |mb| spec(mb, DropPolicy::Auto);
     let mut server = Server::new(&[("a", auto(100)), ("b", auto(100)), ("c", auto(100))]);

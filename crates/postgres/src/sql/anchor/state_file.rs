@@ -9,13 +9,13 @@ use quorate_core::{Lsn, TimelineId};
 use quorate_wal::SlotState;
 
 use super::with_files;
-use crate::base::files::{Opened, private_dir, remove_tree, replace, sync_dir};
+use crate::base::files::{Opened, private_dir, replace, sync_dir};
 use crate::base::{Error, ServerOptions, files};
 use crate::datadir::conf::Settings;
+use crate::datadir::slot_files::{self, SLOTS, unfinished};
 use crate::wal::timelines::Position;
 use crate::wal::{controldata, timelines};
 
-const SLOTS: &str = "pg_replslot";
 /// Quorate's file beside the anchor's state: the timeline and position of the record that it came from.
 /// The writer's record is ahead of a standby's WAL, and a failover may make it void.
 const SOURCE: &str = "source";
@@ -100,20 +100,7 @@ fn write(options: &ServerOptions, record: &Record) -> Result<(), Error> {
     sync_dir(&slots.join(""))
 }
 
-/// PostgreSQL deletes such a directory when it starts. Any other without a state file stops it.
-fn unfinished(slots: &Opened, slot: &str) -> PathBuf {
-    slots.join(format!("{slot}.tmp"))
-}
-
 /// Removes Quorate's slots from a stopped server.
 pub(crate) fn remove(options: &ServerOptions) -> Result<(), Error> {
-    for name in [ANCHOR, GUARD, CURSOR].into_iter().filter(|it| slot_dir(options, it).exists()) {
-        let slots = open(options, SLOTS)?;
-        let aside = unfinished(&slots, name);
-        remove_tree(&aside)?;
-        fs::rename(slots.join(name), &aside).map_err(Error::io("rename into", &aside))?;
-        sync_dir(&slots.join(""))?;
-        remove_tree(&aside)?;
-    }
-    Ok(())
+    [ANCHOR, GUARD, CURSOR].into_iter().try_for_each(|slot| slot_files::remove(options, slot))
 }

@@ -19,7 +19,7 @@ use quorate_subscription::{Table, applicable, catalogs, owners_code, truncation}
 use crate::limits::UPGRADE_STREAMS_MAX;
 use crate::pairs::databases;
 use crate::rehearsal::restricts_refresh;
-use crate::{citus, consumers, subscriptions};
+use crate::{citus, consumers, subscriptions, version_19};
 
 /// The uses that only PostgreSQL knows.
 const USES: [(Use, &str); 3] = [
@@ -75,6 +75,9 @@ pub async fn on_writer(
     found.notes.extend(without_backup(node));
     found.obstacles.extend(admin.list::<String>(OF_SERVER, &[]).await?);
     found.notes.extend(admin.list::<String>(ROLE_MANAGERS, &[]).await?);
+    let Checked { obstacles, notes } = version_19::of_server(&admin, ask.major).await?;
+    found.obstacles.extend(obstacles);
+    found.notes.extend(notes);
     let jobs: Vec<String> = admin.list(JOBS, &[]).await?;
     if ask.simple {
         found.obstacles.extend(jobs)
@@ -95,7 +98,8 @@ pub async fn on_writer(
         found.obstacles.push(why.to_owned());
     }
     let mut streams = 0;
-    for (name, _) in databases(&admin).await? {
+    let unreadable = version_19::unreadable_databases(&admin, ask.major).await?;
+    for (name, _) in databases(&admin).await?.into_iter().filter(|it| !unreadable.contains(&it.0)) {
         let db = server.database(&name).open().await?;
         needs.libraries.extend(db.list::<String>(LIBRARIES, &[]).await?);
         needs.extensions.extend(db.list::<String>("SELECT extname FROM pg_extension", &[]).await?);
@@ -130,8 +134,8 @@ async fn of_database(
     tables: &[Table],
     ask: &BeginUpgradeRequest,
 ) -> Result<Checked, Error> {
-    let mut obstacles = subscriptions::obstacles(db).await?;
-    let mut notes = Vec::new();
+    let Checked { mut obstacles, mut notes } = version_19::of_database(db, ask.major).await?;
+    obstacles.extend(subscriptions::obstacles(db).await?);
     // Version 16 has changed the format of aclitem.
     let unstable = format!(
         "reg(collation|config|dictionary|namespace|oper|operator|proc|procedure){}",

@@ -54,6 +54,7 @@ mod schema_guard;
 mod standby;
 mod subscriptions;
 mod switch;
+mod version_19;
 
 /// Runs until the process ends.
 pub async fn run(agent: Arc<Agent>, upgrade_progress: Arc<UpgradeProgress>) {

@@ -16,11 +16,14 @@ use quorate_subscription::{
 
 use crate::boundary;
 
-/// Hosting providers give the right to replicate through a role, such as `rds_replication`.
+/// Hosting providers give the right to replicate through a role, such as `rds_replication`. From
+/// version 19 on, a logical slot raises `wal_level = replica` by itself.
 const AS_SOURCE: &str = "
     SELECT text FROM (VALUES
         (pg_is_in_recovery(), 'is a standby: name its primary'),
-        (current_setting('wal_level') <> 'logical', 'needs wal_level = logical (on RDS: rds.logical_replication = 1), and a restart'),
+        (current_setting('wal_level') = 'minimal'
+                OR current_setting('wal_level') = 'replica' AND current_setting('server_version_num')::int < 190000,
+            'needs wal_level = logical (on RDS: rds.logical_replication = 1), and a restart'),
         (current_setting('max_replication_slots')::int < (SELECT count(*) + 3 FROM pg_replication_slots),
             'has fewer than 3 free replication slots: raise max_replication_slots'),
         (NOT EXISTS (SELECT FROM pg_roles WHERE rolname = current_user AND (rolsuper OR rolreplication)

@@ -203,6 +203,8 @@ mod tests {
         fake(dir.path(), "14.2", &TOOLS);
         let err = Install::find(Some(dir.path())).unwrap_err();
         assert!(err.to_string().contains("versions 15 to 19"), "{err}");
+        let packages = format!("postgresql-{VERSION_MIN} to postgresql-{VERSION_MAX}");
+        assert!(err.hint().contains(&packages), "{}", err.hint());
         assert!(Install::find(Some(Path::new("/nonexistent"))).is_err());
     }
 

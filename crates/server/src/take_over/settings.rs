@@ -9,10 +9,11 @@ use super::facts::Facts;
 use super::report::{Kind, Report, some};
 
 /// Settings whose effect the take-over keeps by other means, or reports in a line of its own.
-const REPLACED: [&str; 18] = [
+const REPLACED: [&str; 19] = [
     "config_file",
     "data_directory",
     "hba_file",
+    "hosts_file",
     "ident_file",
     "listen_addresses",
     "port",

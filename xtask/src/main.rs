@@ -55,7 +55,7 @@ enum Command {
     Package(package::Package),
     /// Run the quick tests, or more. Installs PostgreSQL if it is missing.
     Test(test::Test),
-    /// Run all tests on PostgreSQL 18, and those of failover and the gateway on 15 to 17 too.
+    /// Run all tests on PostgreSQL 18, and those of failover and the gateway on 15 to 19.
     ///
     /// Takes hours. Each run continues with the tests that have not passed, and writes the results
     /// to docs/concepts/proof.md.

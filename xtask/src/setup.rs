@@ -3,12 +3,17 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 /// The oldest version of PostgreSQL that Quorate supports.
 pub const OLDEST: u32 = 15;
 /// PostgreSQL version for tests that need a newer one than the installed version.
 pub const NEWER: u32 = 18;
+/// The newest version that Quorate supports. Fewer machines can get it than [`NEWER`].
+pub const NEWEST: u32 = 19;
+
+/// The exit code of `unpack_postgresql.sh` if Debian's archive does not offer the version.
+const NO_PACKAGE: i32 = 3;
 
 /// The error for something that this machine lacks and cannot install, with the remedy. Unlike a
 /// failed installation, it only skips the tests that need the thing.
@@ -48,7 +53,7 @@ pub fn postgresql() -> Result<()> {
     }
     if !on_path("apt-get") {
         bail!(
-            "PostgreSQL is missing: install the server, version 15 to 18, with your package manager"
+            "PostgreSQL is missing: install the server, version {OLDEST} to {NEWEST}, with your package manager"
         );
     }
     // A file of its own, so that the package's defaults stay as they are.
@@ -242,11 +247,23 @@ pub fn machine() -> Result<String> {
 /// The programs of another PostgreSQL version, for tests: Debian's if they are installed, or else
 /// conda-forge's, in a directory that the server's user can read.
 pub fn other_version(major: u32) -> Result<String> {
-    debian_version(major).map_or_else(|| conda_version(major), Ok)
+    match debian_version(major) {
+        Some(bin) => Ok(bin),
+        None if major <= NEWER || is_in_conda(major) => conda_version(major),
+        None => unpacked_version(major),
+    }
 }
 
-/// The programs from which tests upgrade to [`NEWER`].
+/// The programs to which tests upgrade: [`NEWER`], or a later version that the run has chosen.
+pub fn newer_version(chosen: Option<u32>) -> Result<String> {
+    other_version(chosen.map_or(NEWER, |major| major.max(NEWER)))
+}
+
+/// The programs from which tests upgrade to [`newer_version`].
 pub fn older_version(chosen: Option<u32>) -> Result<String> {
+    if let Some(major) = chosen.filter(|major| *major > NEWER) {
+        return other_version(major - 1);
+    }
     let installed = (OLDEST..NEWER).rev().find(|major| debian_version(*major).is_some());
     let major = chosen.filter(|major| *major < NEWER).or(installed).unwrap_or(OLDEST);
     version_that_fits(major, NEWER)
@@ -266,7 +283,7 @@ pub fn newest_debian_version() -> Option<String> {
 }
 
 pub fn newest_debian_major() -> Option<u32> {
-    (OLDEST..=NEWER).rev().find(|major| debian_version(*major).is_some())
+    (OLDEST..=NEWEST).rev().find(|major| debian_version(*major).is_some())
 }
 
 fn debian_version(major: u32) -> Option<String> {
@@ -276,8 +293,7 @@ fn debian_version(major: u32) -> Option<String> {
 
 /// The programs of conda-forge for a major or minor version.
 pub fn conda_version(version: impl std::fmt::Display) -> Result<String> {
-    let dir =
-        std::env::temp_dir().join(format!("quorate-postgresql{version}")).display().to_string();
+    let dir = conda_dir(&version);
     if !Path::new(&dir).join("bin/initdb").exists() {
         let remedy = format!("install micromamba, which downloads PostgreSQL {version}");
         require(on_path("micromamba"), &remedy)?;
@@ -300,6 +316,35 @@ pub fn conda_version(version: impl std::fmt::Display) -> Result<String> {
         run(&["chmod", "-R", "a+rX", &dir], &[])?;
     }
     Ok(format!("{dir}/bin"))
+}
+
+fn conda_dir(version: impl std::fmt::Display) -> String {
+    std::env::temp_dir().join(format!("quorate-postgresql{version}")).display().to_string()
+}
+
+/// Whether conda-forge has a version. It has no betas and release candidates.
+fn is_in_conda(major: u32) -> bool {
+    let (dir, package) = (conda_dir(major), format!("postgresql={major}"));
+    let trial =
+        ["micromamba", "create", "--dry-run", "-y", "-p", &dir, "-c", "conda-forge", &package];
+    Path::new(&dir).join("bin/initdb").exists() || quiet(&trial)
+}
+
+/// The programs of a version that only Debian's suites sid and experimental have so far.
+fn unpacked_version(major: u32) -> Result<String> {
+    let dir = std::env::temp_dir().join(format!("quorate-debian-postgresql{major}"));
+    if !dir.exists() {
+        let remedy =
+            format!("install PostgreSQL {major}: conda-forge and Debian's archive lack it");
+        require(on_path("apt-get"), &remedy)?;
+        install_missing("patchelf")?;
+        let script = root()?.join("xtask/src/unpack_postgresql.sh").display().to_string();
+        let words = ["sh", &script, &major.to_string(), &dir.display().to_string()];
+        let status = command(&words, &[]).status()?;
+        require(status.code() != Some(NO_PACKAGE), &remedy)?;
+        ensure!(status.success(), "cannot unpack Debian's PostgreSQL {major}: {status}");
+    }
+    Ok(format!("{}/usr/lib/postgresql/{major}/bin", dir.display()))
 }
 
 /// Installs object stores below `target/`: the imitations moto for S3 and Azurite for Azure.

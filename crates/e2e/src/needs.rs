@@ -2,6 +2,7 @@
 //! or skips the test. A test that runs without it fails.
 
 use std::path::PathBuf;
+use std::sync::OnceLock;
 
 use anyhow::{Context, Result, ensure};
 
@@ -18,9 +19,24 @@ pub fn path(word: &str, variable: &str) -> Result<PathBuf> {
     })
 }
 
-/// The programs of PostgreSQL 18.
+/// The programs of PostgreSQL 18, or of a newer version that the run has chosen.
 pub fn pg18() -> Result<PathBuf> {
     path("pg18", "QUORATE_E2E_POSTGRES_NEW")
+}
+
+/// The major version of [`pg18`], to which tests upgrade.
+pub fn new_major() -> Result<&'static str> {
+    static MAJOR: OnceLock<String> = OnceLock::new();
+    if let Some(major) = MAJOR.get() {
+        return Ok(major);
+    }
+    let major = crate::postgres::major(&pg18()?)?;
+    Ok(MAJOR.get_or_init(|| major.to_string()))
+}
+
+/// The programs of PostgreSQL 19.
+pub fn pg19() -> Result<PathBuf> {
+    path("pg19", "QUORATE_E2E_POSTGRES_19")
 }
 
 /// The programs of a version that can be upgraded to [`pg18`].

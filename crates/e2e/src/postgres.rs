@@ -88,7 +88,7 @@ pub fn decoding_bin_dir() -> Result<PathBuf> {
 }
 
 /// The major version of the programs in a directory.
-fn major(bin: &Path) -> Result<u32> {
+pub(crate) fn major(bin: &Path) -> Result<u32> {
     let said = Command::new(bin.join("postgres")).arg("--version").output()?.stdout;
     let said = String::from_utf8_lossy(&said).into_owned();
     let version = said.split_whitespace().find(|w| w.starts_with(|c: char| c.is_ascii_digit()));

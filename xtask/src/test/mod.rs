@@ -69,8 +69,9 @@ pub struct Test {
     /// Run only the end-to-end tests whose names contain this, also long ones.
     #[arg(long)]
     only: Option<String>,
-    /// Run the tests on this PostgreSQL version (15 to 18) instead of the installed one. Downloads
-    /// it with micromamba. Take-overs of Debian's clusters and the drivers use the installed one.
+    /// Run the tests on this PostgreSQL version (15 to 19) instead of the installed one. Downloads
+    /// it from conda-forge, or else from Debian. Take-overs of Debian's clusters and the drivers use
+    /// the installed one.
     #[arg(long)]
     postgres: Option<u32>,
     /// Use a release instead of a debug build for end-to-end tests and drivers.

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 
-use crate::setup::{self, NEWER, Unavailable, install_missing, on_path, quiet, require};
+use crate::setup::{self, NEWER, NEWEST, Unavailable, install_missing, on_path, quiet, require};
 use crate::upgrade::{Release, released};
 
 pub type Variables = Vec<(&'static str, String)>;
@@ -30,7 +30,8 @@ const WORDS: &[(&str, u32, Supplier)] = &[
     ("namespaces", 0, |_| privilege("use network namespaces with nftables", NETWORK_TRIAL)),
     ("patroni", 1, |_| named("QUORATE_TEST_PATRONI", setup::patroni()?)),
     ("pg16", 1, |_| named("QUORATE_E2E_POSTGRES_16", setup::version_that_fits(16, NEWER)?)),
-    ("pg18", 0, |_| named("QUORATE_E2E_POSTGRES_NEW", setup::other_version(NEWER)?)),
+    ("pg18", 0, |run| named("QUORATE_E2E_POSTGRES_NEW", setup::newer_version(run.postgres)?)),
+    ("pg19", 1, |_| named("QUORATE_E2E_POSTGRES_19", setup::other_version(NEWEST)?)),
     ("pg-minors", 1, minor_versions),
     ("pg-old", 0, |run| named("QUORATE_E2E_POSTGRES_OLD", setup::older_version(run.postgres)?)),
     ("promtool", 0, promtool),

@@ -14,7 +14,7 @@ use clap::{Args, value_parser};
 
 use super::plan::{CLUSTERS, Selection};
 use super::templates::Templates;
-use crate::setup::{self, NEWER, OLDEST, root, target};
+use crate::setup::{self, NEWEST, OLDEST, root, target};
 use cases::{Case, Server};
 use host::Host;
 use journal::{Journal, Outcome};
@@ -47,7 +47,7 @@ pub struct ReleaseCheck {
     minutes: Option<u32>,
     /// Run only the tests on this version of PostgreSQL. Can be repeated.
     #[arg(long, value_name = "MAJOR")]
-    #[arg(value_parser = value_parser!(u32).range(i64::from(OLDEST)..=i64::from(NEWER)))]
+    #[arg(value_parser = value_parser!(u32).range(i64::from(OLDEST)..=i64::from(NEWEST)))]
     postgres: Vec<u32>,
     /// Run only the tests whose names contain this, such as `gateway::it`. Can be repeated.
     #[arg(long, value_name = "WORD")]

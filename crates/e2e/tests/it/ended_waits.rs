@@ -10,7 +10,7 @@ use quorate_e2e::{Cluster, limits, local};
 /// For how long an answer must stay away while no standby gets WAL.
 const SILENCE: Duration = Duration::from_millis(500);
 
-fn as_superuser(cluster: &Cluster, node: &str, sql: &str) -> Result<usize> {
+pub(crate) fn as_superuser(cluster: &Cluster, node: &str, sql: &str) -> Result<usize> {
     let mut config = tokio_postgres::Config::new();
     config.host_path(cluster.node(node)?.socket_dir()).port(5432);
     config.user("postgres").dbname("postgres");

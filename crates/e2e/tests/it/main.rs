@@ -107,6 +107,7 @@ mod upgrade;
 mod upgrade_data;
 mod users_objects;
 mod validation;
+mod version_19;
 mod wal_scanner;
 mod warm_successor;
 mod watching;

@@ -101,7 +101,13 @@ fn a_join_warns_of_another_major_version() -> Result<()> {
     let same = join_with_programs(&cluster, "n2", &needs::pg18()?)?;
     ensure!(same == "[]", "{same}");
     let older = join_with_programs(&cluster, "n3", &needs::pg_old()?)?;
-    ensure!(older.contains("runs PostgreSQL 18, but n3 would use version 1"), "{older}");
+    ensure!(
+        older.contains(&format!(
+            "runs PostgreSQL {}, but n3 would use version 1",
+            needs::new_major()?
+        )),
+        "{older}"
+    );
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::setup::{NEWER, OLDEST};
+use crate::setup::{NEWER, NEWEST, OLDEST};
 use crate::test::areas::Area;
 use crate::test::needs::Need;
 use crate::test::suites::Test;
@@ -11,9 +11,9 @@ use crate::test::suites::Test;
 const MINUTE: Duration = Duration::from_secs(60);
 
 /// The test programs whose servers come from `QUORATE_E2E_POSTGRES_BIN`, besides the end-to-end
-/// tests. The first run on all versions, and the second on the newest.
+/// tests. The first run on all versions, and the second on [`NEWER`].
 const SUITES_ON_ALL: [&str; 3] = ["gateway::it", "postgres::it", "replication::it"];
-const SUITES_ON_NEWEST: [&str; 1] = ["backup::it"];
+const SUITES_ON_NEWER: [&str; 1] = ["backup::it"];
 
 /// The modules of end-to-end tests that run on all versions, besides those of [`Area::Gateway`].
 pub const MODULES_ON_ALL: &[&str] = &[
@@ -45,8 +45,8 @@ pub const MODULES_ON_ALL: &[&str] = &[
 ];
 
 /// The needs that bring a PostgreSQL of their own.
-const OWN_VERSION: [&str; 7] =
-    ["citus", "cron", "pg16", "pg-minors", "pg-old", "regress", "repack"];
+const OWN_VERSION: [&str; 8] =
+    ["citus", "cron", "pg16", "pg19", "pg-minors", "pg-old", "regress", "repack"];
 
 /// The tests outside the workspace's test programs, with rough minutes on a new machine.
 const TOOLS: [(&str, Server, Tool, u32); 9] = [
@@ -156,16 +156,16 @@ pub fn of_test(test: &Test) -> Vec<Case> {
 }
 
 fn servers(test: &Test) -> Vec<Server> {
-    let all = || (OLDEST..=NEWER).map(Server::Major).collect();
-    let newest = || vec![Server::Major(NEWER)];
+    let all = || (OLDEST..=NEWEST).map(Server::Major).collect();
+    let newer = || vec![Server::Major(NEWER)];
     let suite = test.suite.name.as_str();
     // These create their servers with `pg_createcluster`.
     let needs_debian = test.top_module() == "take_over" && !needs(test, "patroni");
     let is_on_all = test.area() == Area::Gateway || MODULES_ON_ALL.contains(&test.top_module());
     if SUITES_ON_ALL.contains(&suite) {
         all()
-    } else if SUITES_ON_NEWEST.contains(&suite) {
-        newest()
+    } else if SUITES_ON_NEWER.contains(&suite) {
+        newer()
     } else if !test.is_end_to_end() {
         vec![Server::Other]
     } else if needs_debian || OWN_VERSION.iter().any(|word| needs(test, word)) {
@@ -173,7 +173,7 @@ fn servers(test: &Test) -> Vec<Server> {
     } else if is_on_all && !needs(test, "pg18") {
         all()
     } else {
-        newest()
+        newer()
     }
 }
 

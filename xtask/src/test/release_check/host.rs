@@ -109,7 +109,8 @@ fn server(major: u32) -> Result<(String, String)> {
     let output = output.with_context(|| format!("cannot run {bin}/postgres"))?;
     let printed = String::from_utf8_lossy(&output.stdout);
     let version = printed.split_whitespace().nth(2).unwrap_or_default();
-    let is_right = version.starts_with(&format!("{major}."));
+    // Such as `18.6` or `19rc1`.
+    let is_right = version.split(|c: char| !c.is_ascii_digit()).next() == Some(&major.to_string());
     ensure!(is_right, "{bin} has no working PostgreSQL {major}: remove that installation");
     Ok((bin, version.to_owned()))
 }

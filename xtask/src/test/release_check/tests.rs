@@ -222,13 +222,13 @@ fn a_torn_line_is_dropped_and_a_foreign_file_is_left_alone() {
 
 #[test]
 fn a_test_counts_only_for_the_versions_that_it_uses() {
-    let all = [15, 16, 17, 18].map(Server::Major);
+    let all = [15, 16, 17, 18, 19].map(Server::Major);
     for (suite, name, mark, servers) in [
         ("gateway::it", "console::far::a", None, &all[..]),
         ("e2e::it", "crashes::a", Some("long"), &all),
         ("e2e::it", "tokens::a", None, &all),
-        ("e2e::it", "tokens::a", Some("pg18"), &all[3..]),
-        ("e2e::it", "regions::a", None, &all[3..]),
+        ("e2e::it", "tokens::a", Some("pg18"), &all[3..4]),
+        ("e2e::it", "regions::a", None, &all[3..4]),
         ("e2e::it", "major_version::a", Some("pg18, pg-old"), &[Server::Own]),
         ("e2e::it", "take_over::a", None, &[Server::Own]),
         ("gateway", "pool::tests::a", None, &[Server::Other]),

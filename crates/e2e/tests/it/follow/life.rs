@@ -11,6 +11,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, Result, bail, ensure};
 use quorate_core::Lsn;
 use quorate_e2e::binary::Binary;
+use quorate_e2e::needs::new_major;
 use quorate_e2e::tables::Application;
 use quorate_e2e::{Cluster, Scenario, limits, postgres, workload};
 use quorate_scenario::random::Random;
@@ -81,8 +82,8 @@ fn live(binary: Binary, seed: u64, sabotage: &str) -> Result<()> {
     life.step(WEST, &["lead", "--wait", "60"])?;
     has_setting(&life.clusters[WEST], "work_mem", "7MB")?;
 
-    life.step(WEST, &["upgrade", "prepare", "18"])?;
-    for (step, major) in [("switch", "18"), ("back", "16"), ("switch", "18")] {
+    life.step(WEST, &["upgrade", "prepare", new_major()?])?;
+    for (step, major) in [("switch", new_major()?), ("back", "16"), ("switch", new_major()?)] {
         life.step(WEST, &["upgrade", step])?;
         ensure!(sql(&life.clusters[WEST], MAJOR)? == major);
         follows_with(&life.clusters[EAST], major)?;
@@ -145,7 +146,8 @@ impl Life {
             self.scenario.step(format!("{args:?}, again after: {error:#}"));
             self.keep_reading()?;
             if format!("{error:#}").contains("Begin again") {
-                self.clusters[at].command_until_done("n1", &["upgrade", "prepare", "18"])?;
+                self.clusters[at]
+                    .command_until_done("n1", &["upgrade", "prepare", new_major()?])?;
             }
             std::thread::sleep(Duration::from_secs(2));
             result = binary.json(&dir, args);

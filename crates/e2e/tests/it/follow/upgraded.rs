@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use quorate_e2e::cable::Mode;
+use quorate_e2e::needs::new_major;
 use quorate_e2e::{Cluster, Scenario, limits};
 
 use super::archive::archive;
@@ -34,17 +35,19 @@ fn the_follower_changes_its_version_with_the_leader() -> Result<()> {
     let (old, new) = sixteen_and_eighteen()?;
     let Pair { east, west, line: _line } = Pair::with_programs(&old, [1, 2])?;
     use_new_programs(&east, &new)?;
-    if !std::path::Path::new("/usr/lib/postgresql/18").exists() {
+    if !std::path::Path::new(&format!("/usr/lib/postgresql/{}", new_major()?)).exists() {
         east.refuses(
             "n1",
-            &["upgrade", "prepare", "18"],
-            &["follower", "n2: PostgreSQL 18 is not installed"],
+            &["upgrade", "prepare", new_major()?],
+            &["follower", &format!("n2: PostgreSQL {} is not installed", new_major()?)],
         )?;
     }
     use_new_programs(&west, &new)?;
-    upgrade(&east, &["prepare", "18"])?;
+    upgrade(&east, &["prepare", new_major()?])?;
     refused(run(&west, &["lead", "--wait", "0"]), "finish or abandon the upgrade")?;
-    for (row, (step, major)) in (1..).zip([("switch", "18"), ("back", "16"), ("switch", "18")]) {
+    for (row, (step, major)) in
+        (1..).zip([("switch", new_major()?), ("back", "16"), ("switch", new_major()?)])
+    {
         east.command_until_done("n1", &["upgrade", step])?;
         insert(&east, row)?;
         follows_with(&west, major)?;
@@ -55,7 +58,7 @@ fn the_follower_changes_its_version_with_the_leader() -> Result<()> {
     lead(&west)?;
     ensure!(sql(&west, "SELECT count(*) FROM workload")? == "3");
     follows(&east)?;
-    check_ended(&west, "18")
+    check_ended(&west, new_major()?)
 }
 
 #[test]
@@ -69,7 +72,7 @@ fn a_follower_without_the_new_version_can_lead_with_the_former() -> Result<()> {
     let slow = pair.west.dir().join("slow");
     quorate_e2e::postgres::replace_program(&slow, &new, "pg_basebackup", "exit 1")?;
     use_new_programs(&pair.west, &slow)?;
-    upgrade(&pair.east, &["prepare", "18"])?;
+    upgrade(&pair.east, &["prepare", new_major()?])?;
     insert(&pair.east, 1)?;
     shows(&pair.west, 1)?;
     upgrade(&pair.east, &["switch"])?;
@@ -110,7 +113,7 @@ fn a_follower_that_has_missed_the_upgrade_fences_the_leader_through_the_archive(
     let folder = archive(&east)?;
     start_nodes(&old, &mut west, &folder, ("QUORATE_TOKEN", ""))?;
     use_new_programs(&east, &new)?;
-    upgrade(&east, &["prepare", "18"])?;
+    upgrade(&east, &["prepare", new_major()?])?;
     sql(&east, "REVOKE pg_monitor FROM watcher; GRANT pg_monitor TO watcher")?;
     for (row, step) in (1..).zip(["switch", "back", "switch"]) {
         east.command_until_done("n1", &["upgrade", step])?;
@@ -126,11 +129,11 @@ fn a_follower_that_has_missed_the_upgrade_fences_the_leader_through_the_archive(
 
     scenario.step("the forced change names the newest folder, and supersedes all");
     let answer = run(&west, &["lead", "--without-the-other", "--dry-run"])?;
-    let offer = format!("--from-archive {folder}-pg18-");
+    let offer = format!("--from-archive {folder}-pg{}-", new_major()?);
     ensure!(answer["sentences"].to_string().contains(&offer), "{answer}");
 
     scenario.step("while the later folders cannot be read, it warns and keeps trying");
-    let unreadable = std::path::PathBuf::from(format!("{folder}-pg18-00000000"));
+    let unreadable = std::path::PathBuf::from(format!("{folder}-pg{}-00000000", new_major()?));
     std::fs::create_dir(&unreadable)?;
     std::fs::write(unreadable.join("archive.json"), "damaged")?;
     let answer = run(&west, &SEIZE).or_else(|e| west.explain(e))?;

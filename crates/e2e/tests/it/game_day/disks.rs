@@ -4,6 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quorate_e2e::needs::new_major;
 use quorate_e2e::wire::{Session, framed, text};
 use quorate_e2e::{Cluster, limits, local, needs};
 
@@ -370,7 +371,7 @@ fn a_major_upgrade_lacks_space() -> Result<()> {
         "an upgrade is refused on small disks, and its copy waits for a disk that fills later";
     let day = Day::begin(intent, builder)?;
     use_new_programs(&day.cluster, &needs::pg18()?)?;
-    let prepare = ["upgrade", "prepare", "18", "--no-rehearsal"];
+    let prepare = ["upgrade", "prepare", new_major()?, "--no-rehearsal"];
     day.cluster.refuses("n1", &prepare, &["a second copy needs", "add space"])?;
     for node in ["n1", "n2"] {
         resize(&day, node, 10 * DISK)?;
@@ -385,7 +386,8 @@ fn a_major_upgrade_lacks_space() -> Result<()> {
         cluster.wait_until(limits::RECOVER, "the upgrade has begun", has_begun)?;
         // The copy would fit, but stop the node's writes.
         resize(&day, "n2", used(&day, "n2")? + 105)?;
-        let seen = day.sees(&["a copy for PostgreSQL 18 needs", "add space"]);
+        let seen =
+            day.sees(&[&format!("a copy for PostgreSQL {} needs", new_major()?), "add space"]);
         resize(&day, "n2", 10 * DISK)?;
         seen
     })?;

@@ -1,6 +1,7 @@
 //! Major upgrades beside other features.
 
 use anyhow::{Result, ensure};
+use quorate_e2e::needs::new_major;
 use quorate_e2e::tables::Application;
 use quorate_e2e::{Cluster, Scenario, limits, needs, postgres, workload};
 use serde_json::json;
@@ -24,14 +25,15 @@ fn quorum_tables_stay_and_other_features_wait() -> Result<()> {
     write(&cluster, "CREATE TABLE t (id int PRIMARY KEY)")?;
 
     scenario.step("a stream can begin during the upgrade");
-    upgrade(&cluster, &["prepare", "18"])?;
+    upgrade(&cluster, &["prepare", new_major()?])?;
     write(&cluster, "INSERT INTO t VALUES (1)")?;
     create_stream(&cluster, "s", "t")?;
     let mut reader = Reader::start(&cluster, "n1", "s", &cluster.dir().join("events"))?;
     reader.check(&cluster, &["t"])?;
 
     scenario.step("no region and no drill begins meanwhile");
-    let unfinished = ["the upgrade to PostgreSQL 18 is not finished"];
+    let unfinished = format!("the upgrade to PostgreSQL {} is not finished", new_major()?);
+    let unfinished = [unfinished.as_str()];
     cluster.refuses("n1", &["region", "create", "us", "--database", "shop"], &unfinished)?;
     let schemas = "SELECT count(*) FROM pg_namespace WHERE nspname = 'quorate'";
     ensure!(session(&cluster, "n1", "shop")?.value(schemas)? == "0", "the database has changed");
@@ -47,7 +49,7 @@ fn quorum_tables_stay_and_other_features_wait() -> Result<()> {
     upgrade(&cluster, &["finish", "--yes"])?;
     let page = app.ask(at, "Scan", &json!({ "TableName": "orders" }))?;
     ensure!(page["Count"] == 3, "{page}");
-    check_ended(&cluster, "18")
+    check_ended(&cluster, new_major()?)
 }
 
 #[test]
@@ -77,13 +79,13 @@ fn a_server_that_was_taken_over_changes_its_version_in_its_directory() -> Result
     taken?;
     cluster.wait_writer_within(limits::START)?;
     use_new_programs(&cluster, &new)?;
-    for step in [&["prepare", "18"][..], &["switch"], &["finish", "--yes"]] {
+    for step in [&["prepare", new_major()?][..], &["switch"], &["finish", "--yes"]] {
         upgrade(&cluster, step)?;
     }
     ensure!(
         session(&cluster, "n1", "postgres")?.value(&format!("{MAJOR} || ' ' || n FROM t"))?
-            == "18 7"
+            == format!("{} 7", new_major()?)
     );
-    ensure!(std::fs::read_to_string(data.join("PG_VERSION"))?.trim() == "18");
-    check_ended(&cluster, "18")
+    ensure!(std::fs::read_to_string(data.join("PG_VERSION"))?.trim() == new_major()?);
+    check_ended(&cluster, new_major()?)
 }

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Result, ensure};
+use quorate_e2e::needs::new_major;
 use quorate_e2e::{Cluster, Scenario, check, limits, local, needs};
 
 use super::{MAJOR, session, upgradable, upgrade};
@@ -80,7 +81,7 @@ fn consumers_and_a_subscription_continue_there_and_back() -> Result<()> {
     let _load = publisher.load()?;
     let peer = Recvlogical::start(&needs::pg18()?, &[&cluster])?;
     create_stream(&cluster, "search", "workload")?;
-    upgrade(&cluster, &["prepare", "18"])?;
+    upgrade(&cluster, &["prepare", new_major()?])?;
 
     scenario.step("a stream without a consumer keeps the switch from holding any client");
     write(&cluster, "INSERT INTO workload VALUES (-1, 0)")?;
@@ -139,14 +140,14 @@ fn the_simple_way_takes_them_along_too() -> Result<()> {
     let once = ["stream", "read", "nightly", "--no-follow", "--output", &nightly.to_string_lossy()];
     cluster.command("n1", &once)?;
     wait_unread(&cluster, "nightly")?;
-    let simple = ["upgrade", "switch", "--simple", "18"];
+    let simple = ["upgrade", "switch", "--simple", new_major()?];
     cluster.refuses("n1", &simple, &["stream nightly cannot continue"])?;
-    under_load(&cluster, &["switch", "--simple", "18", "--accept-gaps"])?;
+    under_load(&cluster, &["switch", "--simple", new_major()?, "--accept-gaps"])?;
     reader.check(&cluster, &["workload"])?;
     reader.check_undisturbed()?;
     peer.check(&cluster)?;
     publisher.check(&cluster)?;
-    ensure!(shop(&cluster, MAJOR)? == "18");
+    ensure!(shop(&cluster, MAJOR)? == new_major()?);
     cluster.refuses("n1", &once, &["has a gap", "another major version"])?;
     cluster.command("n1", &["stream", "reset", "nightly"])?;
     Reader::start(&cluster, "n1", "nightly", &cluster.dir().join("anew"))?

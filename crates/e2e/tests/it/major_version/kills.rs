@@ -4,6 +4,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use quorate_e2e::needs::new_major;
 use quorate_e2e::workload::Workload;
 use quorate_e2e::{Cluster, Scenario, limits, local};
 
@@ -73,7 +74,7 @@ fn a_kill_at_each_step_leaves_one_version_writing() -> Result<()> {
     );
     let (mut cluster, old) = upgradable(3)?;
     let workload = cluster.workload(patient(), &[]);
-    let prepare = ["prepare", "18", "--no-rehearsal"];
+    let prepare = ["prepare", new_major()?, "--no-rehearsal"];
     for step in ["publishing", "copying", "running pg_upgrade:", "collecting", "comparing"] {
         ensure!(kill_at(&scenario, &mut cluster, &workload, &prepare, step)? == old);
         // The next writer goes on if it has copied the spare already.
@@ -87,7 +88,7 @@ fn a_kill_at_each_step_leaves_one_version_writing() -> Result<()> {
             &scenario,
             &mut cluster,
             &workload,
-            &["switch", "--simple", "18"],
+            &["switch", "--simple", new_major()?],
             "running pg_upgrade"
         )? == old
     );
@@ -100,12 +101,12 @@ fn a_kill_at_each_step_leaves_one_version_writing() -> Result<()> {
     upgrade(&cluster, &["switch"])?;
     ensure!(kill_at(&scenario, &mut cluster, &workload, &["back"], SWITCHED)? == old);
     wait_ready(&cluster)?;
-    ensure!(kill_at(&scenario, &mut cluster, &workload, &["switch"], SWITCHED)? == "18");
+    ensure!(kill_at(&scenario, &mut cluster, &workload, &["switch"], SWITCHED)? == new_major()?);
     wait_ready(&cluster)?;
     upgrade(&cluster, &["back"])?;
     wait_ready(&cluster)?;
     upgrade(&cluster, &["switch"])?;
     upgrade(&cluster, &["finish", "--yes"])?;
-    check_ended(&cluster, "18")?;
+    check_ended(&cluster, new_major()?)?;
     settle(&scenario, &cluster, workload)
 }

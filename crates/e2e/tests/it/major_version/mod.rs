@@ -1,4 +1,4 @@
-//! `quorate upgrade`: to version 18, from `QUORATE_E2E_POSTGRES_OLD` or else the installed PostgreSQL.
+//! `quorate upgrade`: from `QUORATE_E2E_POSTGRES_OLD` to `QUORATE_E2E_POSTGRES_NEW`.
 //! `QUORATE_E2E_SCALE` sets pgbench's scale (default 2).
 
 use std::collections::BTreeSet;
@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::binary::Binary;
+use quorate_e2e::needs::new_major;
 use quorate_e2e::wire::Session;
 use quorate_e2e::workload::Login;
 use quorate_e2e::{Builder, Cluster, Scenario, limits, local, needs};
@@ -33,7 +34,7 @@ const LEFT: &str = "
         + (SELECT count(*) FROM pg_event_trigger) + (SELECT count(*) FROM pg_class WHERE relreplident = 'f')
         + (SELECT count(*) FROM pg_db_role_setting WHERE setconfig::text ~ 'transaction_timeout')";
 
-/// A cluster whose nodes find PostgreSQL 18, and its present version.
+/// A cluster whose nodes find the new version, and its present version.
 pub(crate) fn upgradable(nodes: usize) -> Result<(Cluster, String)> {
     upgradable_with(Binary::find()?, nodes)
 }
@@ -53,7 +54,7 @@ fn upgradable_from(mut builder: Builder, nodes: usize) -> Result<(Cluster, Strin
     let cluster = builder.start()?;
     use_new_programs(&cluster, &bin)?;
     let old = session(&cluster, "n1", "postgres")?.value(MAJOR)?;
-    ensure!(old != "18", "QUORATE_E2E_POSTGRES_OLD must name a version before 18");
+    ensure!(old != new_major()?, "QUORATE_E2E_POSTGRES_OLD must name an older version");
     Ok((cluster, old))
 }
 
@@ -132,7 +133,7 @@ pub(crate) fn check_ended(cluster: &Cluster, major: &str) -> Result<()> {
 #[ignore = "long, pg18, pg-old, 1 min"]
 fn a_simple_upgrade_keeps_all_data_and_the_archive() -> Result<()> {
     let scenario = Scenario::new(
-        "three nodes change to PostgreSQL 18 with pg_upgrade: rows and large objects stay, the cluster survives \
+        "three nodes change to the new version with pg_upgrade: rows and large objects stay, the cluster survives \
          a failover, and moments before and after the upgrade can be restored",
     );
     let (mut cluster, old) = upgradable(3)?;
@@ -145,8 +146,12 @@ fn a_simple_upgrade_keeps_all_data_and_the_archive() -> Result<()> {
     )?;
     let (before, workload) = (now(&cluster)?, cluster.workload(patient(), &[]));
     flows(&cluster, &workload)?;
-    cluster.refuses("n1", &["upgrade", "prepare", "18"], &["large objects: use --simple"])?;
-    scenario.step(upgrade(&cluster, &["switch", "--simple", "18"])?);
+    cluster.refuses(
+        "n1",
+        &["upgrade", "prepare", new_major()?],
+        &["large objects: use --simple"],
+    )?;
+    scenario.step(upgrade(&cluster, &["switch", "--simple", new_major()?])?);
     let mut after = session(&cluster, "n2", "postgres")?;
     ensure!(
         after.value(
@@ -161,14 +166,14 @@ fn a_simple_upgrade_keeps_all_data_and_the_archive() -> Result<()> {
     cluster.restart(&writer)?;
     cluster.wait_healthy()?;
     upgrade(&cluster, &["finish", "--yes"])?;
-    check_ended(&cluster, "18")?;
+    check_ended(&cluster, new_major()?)?;
     write(&cluster, "DELETE FROM t WHERE n > 4")?;
     cluster.command_until_done("n1", &["backup"])?;
     let into = cluster.dir().join("never").display().to_string();
     cluster.refuses("n1", &["restore", "--into", &into, "--to", &before], &["earlier folder"])?;
     let earlier = ["--archive", folder.to_str().context("no text")?, "--to", &before];
     for (name, args, wanted) in
-        [("old", &earlier[..], format!("{old} 9")), ("new", &[], "18 4".to_owned())]
+        [("old", &earlier[..], format!("{old} 9")), ("new", &[], format!("{} 4", new_major()?))]
     {
         let (told, socket) = restore(&cluster, "n1", name, args)?;
         ensure!(
@@ -184,7 +189,7 @@ fn a_simple_upgrade_keeps_all_data_and_the_archive() -> Result<()> {
 #[ignore = "long, alone, pg18, pg-old, 1 min"]
 fn the_version_changes_there_and_back_under_load() -> Result<()> {
     let scenario = Scenario::new(
-        "three nodes switch to PostgreSQL 18, back, and to 18 again under pgbench: idle clients stay \
+        "three nodes switch to the new version, back, and forth again under pgbench: idle clients stay \
          connected, no row is lost, and no sequence repeats",
     );
     let (cluster, old) = upgradable(3)?;
@@ -209,7 +214,7 @@ fn the_version_changes_there_and_back_under_load() -> Result<()> {
         &["-c4", "-R100", "-Mprepared", "-T1800", "--max-tries=5"],
     )?;
     // With much data, one command waits longer than the harness does.
-    while cluster.command("n1", &["upgrade", "prepare", "18"]).is_err() {
+    while cluster.command("n1", &["upgrade", "prepare", new_major()?]).is_err() {
         let status = upgrade(&cluster, &["status"])?;
         ensure!(
             status["upgrade"]["stage"] == "preparing"
@@ -219,7 +224,9 @@ fn the_version_changes_there_and_back_under_load() -> Result<()> {
     }
     scenario.step("prepared");
     let (mut ids, mut switches) = (BTreeSet::new(), Vec::new());
-    for (step, major) in [("switch", "18"), ("back", old.as_str()), ("switch", "18")] {
+    for (step, major) in
+        [("switch", new_major()?), ("back", old.as_str()), ("switch", new_major()?)]
+    {
         let password = format!("round{}", switches.len());
         idle.simple(&format!("ALTER ROLE clerk PASSWORD '{password}'"))?.ok()?;
         ensure!(idle.simple("CREATE TABLE late ()")?.code() == "55000");
@@ -251,7 +258,7 @@ fn the_version_changes_there_and_back_under_load() -> Result<()> {
     );
     ensure!(check.value(BALANCED)? == "1", "pgbench's tables disagree");
     upgrade(&cluster, &["finish", "--yes"])?;
-    check_ended(&cluster, "18")?;
+    check_ended(&cluster, new_major()?)?;
     write(
         &cluster,
         "DROP TABLE pgbench_accounts; GRANT SELECT ON ALL TABLES IN SCHEMA public TO PUBLIC",

@@ -1,6 +1,7 @@
 //! What keeps an upgrade from beginning, or from switching.
 
 use anyhow::{Result, ensure};
+use quorate_e2e::needs::new_major;
 use quorate_e2e::{Scenario, limits};
 
 use super::{LEFT, MAJOR, check_ended, session, upgradable, upgrade};
@@ -24,10 +25,10 @@ fn nothing_that_a_stream_lacks_is_lost_in_a_switch() -> Result<()> {
          continues after a restart",
     );
     let (mut cluster, old) = upgradable(1)?;
-    cluster.apply(
-        "n1",
-        "[postgresql]\nmax_prepared_transactions = \"2\"\ndb_user_namespace = \"off\"",
-    )?;
+    let removed = if old.as_str() < "17" { "db_user_namespace" } else { "escape_string_warning" };
+    let settings = format!("[postgresql]\nmax_prepared_transactions = '2'\n{removed} = 'off'");
+    cluster.apply("n1", &settings)?;
+    let setting = format!("setting {removed}");
     let mut db = session(&cluster, "n1", "postgres")?;
     let mut run = |sql: &str| db.simple(sql)?.ok().map(drop);
     run("SELECT pg_create_physical_replication_slot('other')")?;
@@ -35,15 +36,11 @@ fn nothing_that_a_stream_lacks_is_lost_in_a_switch() -> Result<()> {
         "CREATE TABLE t (n int, f regproc, x xid8); INSERT INTO t VALUES (1); SELECT lo_create(7)",
     )?;
     run(REPORT_AND_LINES)?;
-    let mut all = vec![
-        "slot other",
-        "t.f has the type regproc",
-        "t.x has the type xid8",
-        "large objects",
-        "setting db_user_namespace",
-    ];
+    let mut all =
+        vec!["slot other", "t.f has the type regproc", "t.x has the type xid8", "large objects"];
+    all.extend((old.as_str() < "17" || new_major()? > "18").then_some(setting.as_str()));
     all.extend((old.as_str() < "17").then_some("ALTER FUNCTION public.total() SET search_path"));
-    cluster.refuses("n1", &["upgrade", "prepare", "18"], &all)?;
+    cluster.refuses("n1", &["upgrade", "prepare", new_major()?], &all)?;
     run("ALTER FUNCTION total SET search_path = public")?;
     cluster.refuses("n1", &["upgrade", "prepare", &old], &["name a newer version"])?;
     run("SELECT pg_drop_replication_slot('other'), lo_unlink(7); ALTER TABLE t DROP f, DROP x")?;
@@ -52,7 +49,7 @@ fn nothing_that_a_stream_lacks_is_lost_in_a_switch() -> Result<()> {
     )?;
     ensure!(db.value(LEFT)? == "0", "the check has changed something");
     cluster.apply("n1", "[postgresql]\nmax_prepared_transactions = \"2\"")?;
-    upgrade(&cluster, &["prepare", "18"])?;
+    upgrade(&cluster, &["prepare", new_major()?])?;
 
     scenario.step("prepared; the node restarts");
     cluster.kill_quorate("n1")?;
@@ -91,15 +88,19 @@ fn nothing_that_a_stream_lacks_is_lost_in_a_switch() -> Result<()> {
         db.simple(undo)?.ok()?;
     }
     upgrade(&cluster, &["switch"])?;
-    ensure!(db.value(&format!("{MAJOR} + n FROM t"))? == "20");
+    ensure!(db.value(&format!("{MAJOR} || ' ' || n FROM t"))? == format!("{} 2", new_major()?));
     let is_renumbered = db.value("SELECT 'quorate.term'::regclass::oid >= 16384")?;
     ensure!(
         is_renumbered == "t",
         "pg_upgrade has kept an OID that a catalog of another build may have"
     );
 
-    let only_of_18 = ["config", "set", "postgresql.file_copy_method", "copy"];
-    cluster.refuses("n1", &only_of_18, &[&format!("PostgreSQL {old} rejects file_copy_method")])?;
+    let (name, value) = match new_major()? {
+        "18" => ("file_copy_method", "copy"),
+        _ => ("io_max_workers", "4"),
+    };
+    let only_of_new = ["config", "set", &format!("postgresql.{name}"), value];
+    cluster.refuses("n1", &only_of_new, &[&format!("PostgreSQL {old} rejects {name}")])?;
 
     scenario.step("switched; the node restarts, and goes back");
     ensure!(db.simple("TRUNCATE batches, lines")?.code() == "55000", "it would end the way back");
@@ -128,7 +129,7 @@ fn a_check_rehearses_and_a_switch_compares() -> Result<()> {
          CREATE VIEW checkpoints AS SELECT checkpoints_timed FROM pg_stat_bgwriter",
     )?
     .ok()?;
-    let simple = ["upgrade", "switch", "--simple", "18"];
+    let simple = ["upgrade", "switch", "--simple", new_major()?];
     // Version 17 has moved that column.
     if old.as_str() < "17" {
         cluster.refuses("n1", &simple, &["nothing was changed", "checkpoints_timed"])?;
@@ -139,21 +140,29 @@ fn a_check_rehearses_and_a_switch_compares() -> Result<()> {
          UPDATE pg_index SET indisvalid = false WHERE indexrelid = 'one'::regclass",
     )?
     .ok()?;
-    cluster.refuses("n1", &simple, &["PostgreSQL 18 lacks unique index one of public.t"])?;
+    cluster.refuses(
+        "n1",
+        &simple,
+        &[&format!("PostgreSQL {} lacks unique index one of public.t", new_major()?)],
+    )?;
     db.simple("REINDEX INDEX one")?.ok()?;
     if old.as_str() < "17" {
         db.simple(HIDDEN_NAME)?.ok()?;
-        let prepare = ["upgrade", "prepare", "18", "--no-rehearsal"];
+        let prepare = ["upgrade", "prepare", new_major()?, "--no-rehearsal"];
         cluster.refuses("n1", &prepare, &["cannot refresh the materialized view public.shares"])?;
         upgrade(&cluster, &["abandon"])?;
         db.simple("DROP MATERIALIZED VIEW shares; TRUNCATE t")?.ok()?;
     }
     db.simple("CREATE PUBLICATION inserts FOR ALL TABLES WITH (publish = insert)")?.ok()?;
-    upgrade(&cluster, &["prepare", "18"])?;
+    upgrade(&cluster, &["prepare", new_major()?])?;
 
     let library = ["config", "set", "postgresql.shared_preload_libraries", "adminpack"];
     if old.as_str() < "17" {
-        cluster.refuses("n1", &library, &["PostgreSQL 18 rejects", "adminpack"])?;
+        cluster.refuses(
+            "n1",
+            &library,
+            &[&format!("PostgreSQL {} rejects", new_major()?), "adminpack"],
+        )?;
     }
     // The guard cannot see a change of the catalogs by hand.
     let not_null = |is_on: bool| {

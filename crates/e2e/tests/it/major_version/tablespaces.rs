@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use quorate_e2e::needs::new_major;
 use quorate_e2e::{Cluster, Scenario, limits, local, needs};
 
 use super::{MAJOR, check_ended, session, upgradable_from, upgrade, use_new_programs, wait_ready};
@@ -85,7 +86,7 @@ fn tablespaces_go_there_and_back_on_all_nodes() -> Result<()> {
          finish: each has all rows, the location stays, and one version's folders remain",
     );
     let (mut cluster, old, place) = with_tablespace(3)?;
-    upgrade(&cluster, &["prepare", "18"])?;
+    upgrade(&cluster, &["prepare", new_major()?])?;
     check_rows(&cluster, &old, &place)?;
     write(&cluster, "ALTER TABLESPACE fast SET (random_page_cost = 1)")?;
     cluster.refuses("n1", &["upgrade", "switch"], &["lacks a change of a tablespace"])?;
@@ -93,14 +94,14 @@ fn tablespaces_go_there_and_back_on_all_nodes() -> Result<()> {
     check_only(&cluster, &old, &place)?;
     scenario.step("abandoned");
 
-    upgrade(&cluster, &["prepare", "18"])?;
-    for (step, major) in [("switch", "18"), ("back", &old), ("switch", "18")] {
+    upgrade(&cluster, &["prepare", new_major()?])?;
+    for (step, major) in [("switch", new_major()?), ("back", &old), ("switch", new_major()?)] {
         wait_ready(&cluster)?;
         scenario.step(upgrade(&cluster, &[step])?);
         check_rows(&cluster, major, &place)?;
     }
     upgrade(&cluster, &["finish", "--yes"])?;
-    check_only(&cluster, "18", &place)?;
+    check_only(&cluster, new_major()?, &place)?;
     ensure!(session(&cluster, "n1", "postgres")?.value(COUNT)? == "1004");
     cluster.command_until_done("n1", &["switchover"])?;
     cluster.replace("n1", "n2")?;
@@ -121,16 +122,16 @@ fn a_simple_upgrade_takes_tablespaces_along_and_ends_its_folder() -> Result<()> 
     let mut writer = session(&cluster, "n1", "postgres")?;
     writer.simple("SET allow_in_place_tablespaces = on")?.ok()?;
     writer.simple("CREATE TABLESPACE within LOCATION ''")?.ok()?;
-    let simple = ["upgrade", "switch", "--simple", "18"];
+    let simple = ["upgrade", "switch", "--simple", new_major()?];
     cluster.refuses("n1", &simple, &["lies within the data directory"])?;
     writer.simple("DROP TABLESPACE within")?.ok()?;
     cluster.command_until_done("n1", &["backup"])?;
     let folder = archive.read_dir()?.next().context("no folder")??.path();
 
     scenario.step(upgrade(&cluster, &simple[1..])?);
-    check_rows(&cluster, "18", &place)?;
+    check_rows(&cluster, new_major()?, &place)?;
     upgrade(&cluster, &["finish", "--yes"])?;
-    check_only(&cluster, "18", &place)?;
+    check_only(&cluster, new_major()?, &place)?;
     cluster.command_until_done("n1", &["backup"])?;
     let (told, socket) =
         restore(&cluster, "n1", "look", &["--archive", &folder.to_string_lossy()])?;
@@ -159,7 +160,7 @@ fn a_new_tablespace_waits_until_the_copy_has_left_the_writers_wal() -> Result<()
     let mut first = session(&cluster, "n1", "postgres")?;
     first.simple("BEGIN; LOCK TABLE pg_tablespace IN ROW EXCLUSIVE MODE")?.ok()?;
     let late = std::thread::scope(|scope| {
-        let prepared = scope.spawn(|| cluster.command("n1", &["upgrade", "prepare", "18"]));
+        let prepared = scope.spawn(|| cluster.command("n1", &["upgrade", "prepare", new_major()?]));
         wait_for_locks("1")?;
         let created = scope.spawn(|| make_place(&cluster, "late"));
         wait_for_locks("2")?;
@@ -187,7 +188,7 @@ fn a_node_without_a_spare_copies_the_new_version_beside_its_former_folder() -> R
          former one's tablespace until the upgrade is finished",
     );
     let (mut cluster, old, place) = with_tablespace(3)?;
-    upgrade(&cluster, &["prepare", "18"])?;
+    upgrade(&cluster, &["prepare", new_major()?])?;
     wait_ready(&cluster)?;
     cluster.stop_quorate("n3")?;
     let spare = |major: &str| -> Result<PathBuf> {
@@ -196,14 +197,14 @@ fn a_node_without_a_spare_copies_the_new_version_beside_its_former_folder() -> R
     let location = |data: &Path| -> Result<PathBuf> {
         Ok(data.join("pg_tblspc").read_dir()?.next().context("no link")??.path().read_link()?)
     };
-    let (new, former) = (spare("18")?, spare(&old)?);
+    let (new, former) = (spare(new_major()?)?, spare(&old)?);
     std::fs::remove_dir_all(location(&new)?)?;
     std::fs::remove_dir_all(&new)?;
     upgrade(&cluster, &["switch", "--alone"])?;
     cluster.restart("n3")?;
-    check_rows(&cluster, "18", &place)?;
+    check_rows(&cluster, new_major()?, &place)?;
     let kept = location(&former)?.read_dir()?.next().context("the former folder is gone")??;
     ensure!(kept.file_name().to_string_lossy().starts_with(&format!("PG_{old}_")));
     upgrade(&cluster, &["finish", "--yes"])?;
-    check_only(&cluster, "18", &place)
+    check_only(&cluster, new_major()?, &place)
 }

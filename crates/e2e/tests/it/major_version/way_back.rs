@@ -1,6 +1,7 @@
 //! The other version keeps following when the writer changes.
 
 use anyhow::{Result, ensure};
+use quorate_e2e::needs::new_major;
 use quorate_e2e::{Cluster, Scenario, limits, local};
 
 use super::{MAJOR, check_ended, session, upgradable, upgrade, wait_ready};
@@ -43,8 +44,8 @@ fn the_way_back_survives_a_switchover_and_a_failover() -> Result<()> {
     write(&cluster, SCHEMA)?;
     let workload = cluster.workload(patient(), &[]);
     flows(&cluster, &workload)?;
-    upgrade(&cluster, &["prepare", "18", "--no-rehearsal"])?;
-    for (step, major) in [("switch", "18"), ("back", old.as_str())] {
+    upgrade(&cluster, &["prepare", new_major()?, "--no-rehearsal"])?;
+    for (step, major) in [("switch", new_major()?), ("back", old.as_str())] {
         let head = cluster.wait_writer()?;
         let next = cluster.others(&head).remove(0);
         change_only_spares(&cluster, &head)?;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
+use quorate_e2e::needs::new_major;
 use quorate_e2e::{Cluster, limits, local, needs};
 
 use crate::copy::{conninfo, copy, in_shop, plain};
@@ -99,7 +100,7 @@ fn an_upgrade_compares_and_corrects_a_table_as_its_owner() -> Result<()> {
         logs.push(log_of(&cluster, node, "postgresql.log")?);
         logs.push(log_of(&cluster, node, "upgrade.log")?);
     }
-    observe(&logs, &["plan", "view"], || upgrade(&cluster, &["prepare", "18"]))?;
+    observe(&logs, &["plan", "view"], || upgrade(&cluster, &["prepare", new_major()?]))?;
     let head = cluster.wait_writer()?;
     let mut socket = cluster.node(&head)?.socket_dir().into_os_string();
     socket.push("-next");

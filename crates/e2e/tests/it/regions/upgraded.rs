@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use quorate_e2e::Scenario;
+use quorate_e2e::needs::new_major;
 use quorate_e2e::regions::Regions;
 
 use super::under_load;
@@ -43,19 +44,19 @@ fn three_regions_go_from_16_to_18_while_the_others_write() -> Result<()> {
         let versions = || region.value(&format!("{VERSIONS} WHERE id > 1"));
         let before = versions()?;
         use_new_programs(&region.cluster, &new)?;
-        let check = ["upgrade", "prepare", "18", "--check", "--no-rehearsal"];
+        let check = ["upgrade", "prepare", new_major()?, "--check", "--no-rehearsal"];
         region.cluster.refuses("n1", &check, &["use `switch --simple`"])?;
         let others: Vec<_> = regions.all.iter().filter(|it| it.name != region.name).collect();
         let counts = under_load(&others, statements, || {
             region.run(&statements(&region.name, 0))?;
-            upgrade(&region.cluster, &["switch", "--simple", "18"])?;
+            upgrade(&region.cluster, &["switch", "--simple", new_major()?])?;
             region.run(&statements(&region.name, 0))?;
             upgrade(&region.cluster, &["finish", "--yes"]).map(drop)
         })?;
         written += 2 + counts.iter().sum::<u64>();
-        ensure!(region.value(MAJOR)? == "18");
+        ensure!(region.value(MAJOR)? == new_major()?);
         ensure!(versions()? == before, "{} had {before}, and has {}", region.name, versions()?);
-        scenario.step(format!("{} runs 18; {written} orders so far", region.name));
+        scenario.step(format!("{} is upgraded; {written} orders so far", region.name));
     }
     regions.wait_for("SELECT count(*) FROM orders", &written.to_string())?;
     regions.wait_for("SELECT count(*) FROM log", &written.to_string())?;

@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use quorate_e2e::needs;
+use quorate_e2e::needs::new_major;
 use quorate_e2e::regress::{Suite, Tally, Target};
 
 use super::objects::{Database, compare, count_refused};
@@ -20,13 +21,13 @@ fn each_object_is_upgraded_or_refused() -> Result<()> {
     let database = Database { target: Target::socket(&cluster, "n1")?, bin };
     database.fill(&suite)?;
     let (mut tally, first) = (Tally::default(), [database.definitions()?, database.contents()?]);
-    database.remove_obstacles(&cluster, &["upgrade", "prepare", "18"])?;
+    database.remove_obstacles(&cluster, &["upgrade", "prepare", new_major()?])?;
     database.sql(EMPTY_UNLOGGED)?;
     count_refused(&mut tally, &first[0], &database.definitions()?);
     count_refused(&mut tally, &first[1], &database.contents()?);
     let dump = database.dump()?;
 
-    upgrade(&cluster, &["prepare", "18", "--no-rehearsal"])?;
+    upgrade(&cluster, &["prepare", new_major()?, "--no-rehearsal"])?;
     let mut rows = Tally::default();
     for step in ["switch", "back", "switch"] {
         database.change_rows()?;

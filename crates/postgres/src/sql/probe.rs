@@ -75,7 +75,7 @@ pub(super) struct PendingRestart {
 pub struct WalReceiver {
     /// Its process id.
     pub pid: i32,
-    /// `streaming`, `waiting`, …; `None` while it is connecting.
+    /// `streaming`, `waiting`, …; `None` until it has a connection.
     pub status: Option<String>,
 }
 
@@ -107,6 +107,9 @@ impl Probe {
 /// The query does not read the control file, which is locked while PostgreSQL writes it. On a slow
 /// disk this takes long, and a healthy server would seem to hang. [`Admin::identity`] reads the
 /// file once for each start.
+///
+/// Version 19 also shows a walreceiver that has no connection yet. The join leaves that out, as older
+/// versions do, because such a walreceiver cannot change the standby's position.
 ///
 /// It names no table or view, so it needs a lock only after PostgreSQL has emptied its caches.
 const SQL: &str = "\
@@ -145,7 +148,8 @@ FROM (SELECT max(wait_event) FILTER (WHERE backend_type = 'startup') AS startup_
               AND (state = 'active' OR state_change > clock_timestamp() - interval '1 s')
               AND concat(wait_event_type) <> 'Lock' AND concat(wait_event) <> 'SyncRep' AS writes
             FROM pg_stat_get_activity(NULL)) AS activity OFFSET 0) AS a
-  LEFT JOIN pg_stat_get_wal_receiver() AS w ON true,
+  LEFT JOIN pg_stat_get_wal_receiver() AS w
+    ON w.status IS DISTINCT FROM 'connecting' OR w.sender_host IS NOT NULL,
   (SELECT pg_current_snapshot() AS snapshot OFFSET 0) AS now";
 
 /// This formats every parameter, which costs more than the whole probe.

@@ -2,7 +2,7 @@
 //!
 //! A walreceiver asks for the system's identity before each stream, and for the history of a new
 //! timeline, and waits a round trip for each answer. A writer's answers stay true for its term: of
-//! the identity, a walreceiver uses only the system identifier and the timeline.
+//! the identity, a walreceiver needs the position only if it is ahead of it, and then asks again.
 
 use std::io;
 
@@ -18,7 +18,11 @@ const READY_FOR_QUERY: u8 = b'Z';
 
 /// Queries as a walreceiver sends them, each with its whole answer.
 #[derive(Default)]
-pub(crate) struct Prefetched(Vec<(Bytes, Bytes)>);
+pub(crate) struct Prefetched {
+    answers: Vec<(Bytes, Bytes)>,
+    /// Which of them the client's last request was.
+    last: Option<usize>,
+}
 
 impl Prefetched {
     /// Logs the client in to a server that writes `timeline`, and asks for no password. `early` is
@@ -51,14 +55,17 @@ impl Prefetched {
         let mut prefetched = Self::default();
         for query in queries {
             read_answer(tunnel, &mut answer).await?;
-            prefetched.0.push((query, answer.split().freeze()));
+            prefetched.answers.push((query, answer.split().freeze()));
         }
         Ok(prefetched)
     }
 
-    /// The answer, if these bytes are one of the queries.
-    pub(crate) fn answer(&self, request: &[u8]) -> Option<Bytes> {
-        self.0.iter().find(|(query, _)| query == request).map(|(_, answer)| answer.clone())
+    /// The answer, if these bytes are one of the queries. A query that follows itself has none: newer
+    /// walreceivers repeat `IDENTIFY_SYSTEM` until the server has flushed the WAL that they want.
+    pub(crate) fn answer(&mut self, request: &[u8]) -> Option<Bytes> {
+        let found = self.answers.iter().position(|(query, _)| query == request);
+        let before = std::mem::replace(&mut self.last, found);
+        found.filter(|_| found != before).map(|at| self.answers[at].1.clone())
     }
 }
 
@@ -111,12 +118,13 @@ mod tests {
             writer.write_all(&[1, 2, 3].map(answer).concat()).await.unwrap();
         };
         let log_in = Prefetched::log_in(&mut client, &STARTUP[..5], &mut tunnel, TimelineId(12));
-        let prefetched = tokio::join!(log_in, serve).0.unwrap();
+        let mut prefetched = tokio::join!(log_in, serve).0.unwrap();
         drop(client);
         let mut seen = Vec::new();
         walreceiver.read_to_end(&mut seen).await.unwrap();
         assert_eq!(seen, answer(1));
         assert_eq!(prefetched.answer(&identify).unwrap(), answer(2));
+        assert_eq!(prefetched.answer(&identify), None, "it waits for a later position");
         assert_eq!(prefetched.answer(&history).unwrap(), answer(3));
         assert_eq!(prefetched.answer(&query("TIMELINE_HISTORY 11")), None);
     }

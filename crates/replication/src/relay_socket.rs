@@ -327,7 +327,7 @@ async fn bridge(mut client: UnixStream, early: &[u8], mut tunnel: BoxStream, tar
         let to_client = ToClient::new(to_client);
         let (from_tunnel, to_tunnel) = tokio::io::split(tunnel);
         tokio::select! {
-            passed = pass_requests(from_client, to_tunnel, (&prefetched, &to_client), target) => passed,
+            passed = pass_requests(from_client, to_tunnel, (prefetched, &to_client), target) => passed,
             passed = pass_wal(from_tunnel, &to_client, target.ceiling()) => passed,
         }
     };
@@ -340,7 +340,7 @@ async fn bridge(mut client: UnixStream, early: &[u8], mut tunnel: BoxStream, tar
 async fn pass_requests(
     mut from: impl AsyncRead + Unpin,
     mut tunnel: impl AsyncWrite + Unpin,
-    (prefetched, to_client): (&Prefetched, &ToClient<impl AsyncWrite + Unpin>),
+    (mut prefetched, to_client): (Prefetched, &ToClient<impl AsyncWrite + Unpin>),
     target: &dyn Target,
 ) -> io::Result<()> {
     let mut buffer = vec![0; limits::FEEDBACK_CHUNK];
@@ -492,7 +492,7 @@ mod tests {
             pass_requests(
                 reports,
                 &mut passed,
-                (&Prefetched::default(), &ToClient::new(tokio::io::sink())),
+                (Prefetched::default(), &ToClient::new(tokio::io::sink())),
                 &Writer { awaits_writes },
             )
             .await
@@ -508,7 +508,7 @@ mod tests {
         let (tunnel, mut writer) = tokio::io::duplex(limits::FEEDBACK_CHUNK);
         let mut passed = vec![0; idle.len() + written.len()];
         let reports = idle.chain(written).chain(silence);
-        let answers = (&Prefetched::default(), &ToClient::new(tokio::io::sink()));
+        let answers = (Prefetched::default(), &ToClient::new(tokio::io::sink()));
         tokio::select! {
             _ = pass_requests(reports, tunnel, answers, &Writer { awaits_writes: false }) => {}
             _ = writer.read_exact(&mut passed) => {}

@@ -213,6 +213,11 @@ impl ControlFile {
         self.u32(self.format.control.file_pages).into()
     }
 
+    /// Whether the pages of relations have checksums.
+    pub fn has_checksums(&self) -> bool {
+        self.checksum_version() == 1
+    }
+
     /// Bytes of a WAL segment.
     pub fn segment_bytes(&self) -> u64 {
         self.u32(self.format.control.segment_size).into()

@@ -1,5 +1,6 @@
 //! Reads PostgreSQL's WAL: finds the record after which a restore must stop, and the commits for
-//! fresh reads ([`CommitScanner`]). [`patch`] plans the return of a diverged node.
+//! fresh reads ([`CommitScanner`]). [`patch`] plans the return of a diverged node, and [`page`]
+//! judges the pages of tables and indexes.
 //!
 //! PostgreSQL's own recovery targets stop just *before* the first commit that is too late. Replay has
 //! then applied all that this transaction did before its commit, and some of that cannot be undone:
@@ -24,6 +25,7 @@ mod event;
 mod format;
 pub mod limits;
 mod origins;
+pub mod page;
 mod part_list;
 pub mod patch;
 mod reader;

@@ -20,9 +20,7 @@ pub use own_wal::{Mentions, OwnWal};
 use quorate_core::Lsn;
 
 use crate::Effect;
-
-/// Bytes of a relation's page.
-pub const PAGE_BYTES: u64 = 8192;
+pub use crate::page::PAGE_BYTES;
 
 /// Why the node must take a slower way (rule 9). Its data is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -9,6 +9,7 @@ mod harness;
 mod lifecycle;
 mod new_writer;
 mod oracle;
+mod pages;
 mod prepared;
 mod processes;
 mod recovery;

@@ -4,11 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::{Doubt, Mentions, PAGE_BYTES, is_prepared_after};
-use crate::event::GLOBAL;
 use crate::limits::SPAN_BYTES;
+use crate::page::{Fork, RelationFile, database};
 use crate::{ControlFile, Relation};
-
-const DEFAULT_TABLESPACE: u32 = 1663;
 
 /// Directories whose content belongs to one running server. A base backup leaves it out, too.
 const EMPTIED: [&str; 8] = [
@@ -245,16 +243,6 @@ fn tablespaces(listing: &Listing) -> impl Iterator<Item = &str> {
     listing.keys().filter_map(|path| path.strip_prefix("pg_tblspc/")).filter(|it| !it.contains('/'))
 }
 
-/// The tablespace and the database whose relations a directory holds.
-fn database(directory: &str) -> Option<(u32, u32)> {
-    match directory.split('/').collect::<Vec<_>>()[..] {
-        ["global"] => Some((GLOBAL, 0)),
-        ["base", database] => Some((DEFAULT_TABLESPACE, database.parse().ok()?)),
-        ["pg_tblspc", space, _, database] => Some((space.parse().ok()?, database.parse().ok()?)),
-        _ => None,
-    }
-}
-
 /// The path of a relation's first file, for any of its files.
 fn relation_stem(path: &str) -> Option<&str> {
     let (directory, name) = path.rsplit_once('/')?;
@@ -265,8 +253,6 @@ fn relation_stem(path: &str) -> Option<&str> {
 
 /// The relation to whose main fork a file belongs, and the file's number there.
 fn main_fork(path: &str) -> Option<(Relation, u64)> {
-    let (directory, name) = path.rsplit_once('/')?;
-    let (space, database) = database(directory)?;
-    let (number, file) = name.split_once('.').unwrap_or((name, "0"));
-    Some((Relation(space, database, number.parse().ok()?), file.parse::<u32>().ok()?.into()))
+    let file = RelationFile::parse(path).filter(|file| file.fork == Fork::Main)?;
+    Some((file.relation, file.segment.into()))
 }

@@ -85,8 +85,18 @@ pub const SLICE_SETTLES: u32 = 4;
 pub const TRIAL_FLUSHES: u32 = 8 * SLICE_FLUSHES;
 /// Fewest waits of each side from which a trial judges.
 pub const TRIAL_WAITS_MIN: usize = 16;
-/// Flushes for which its verdict holds.
+/// Flushes for which its verdict holds, unless the load changes.
 pub const VERDICT_FLUSHES: u32 = 16 * TRIAL_FLUSHES;
+/// Most flushes by which early trials postpone the next regular one.
+pub const POSTPONED_FLUSHES_MAX: u32 = VERDICT_FLUSHES;
+/// Least duration of a sample of the load, so that a short burst is no change.
+pub const LOAD_SAMPLE: Duration = Duration::from_secs(1);
+/// Fewest flushes of such a sample, so that chance is none either.
+pub const LOAD_SAMPLE_FLUSHES: u32 = 32;
+/// Samples in a row that must differ from the last trial's load.
+pub const LOAD_SAMPLES_CHANGED: u32 = 2;
+/// The factor by which the flushes' size or rate must differ. The overlap itself can double the rate.
+pub const LOAD_CHANGE: f64 = 3.0;
 /// The overlap must shorten the wait to so many per cent, because it also takes processor time from
 /// statements.
 pub const OVERLAP_WAIT_PERCENT: u32 = 85;

@@ -463,30 +463,40 @@ fn a_torn_record_that_ends_the_server_needs_no_operator() -> Result<()> {
 #[test]
 #[ignore = "long"]
 fn the_overlap_steps_aside_where_it_saves_nothing_and_returns() -> Result<()> {
-    /// More flushes than a trial has, and than lie between two trials.
+    /// More flushes than a trial has.
     const TRIAL: usize = 300;
-    const VERDICT: usize = 4200;
-    let scenario = Scenario::new("the lines are slow, and flushes take no time");
+    /// More rows than a trial overlaps in a row.
+    const BATCH: usize = 100;
+    let scenario = Scenario::new("commits are large, the lines slow, and flushes take no time");
     let flushes = Flushes::wrap(&postgres::bin_dir()?)?;
     let mut it = Overlapped::start(with_flushes(&flushes))?;
     let standby = it.cluster.node(&it.cluster.others(&it.writer)[0])?;
     let tail = standby.data_dir().join("pg_wal/quorate-tail");
-    // Whether the last of so many rows are in the tail. They are more than a trial overlaps in a row.
-    let overlaps_after = |session: &mut Session, rows: usize, word: &str| -> Result<bool> {
-        for row in (0..rows).rev() {
-            let bytes = if row < 100 { word } else { "" };
-            session.simple(&format!("INSERT INTO t VALUES (0, '{bytes}')"))?.ok()?;
+    // Commits a batch with so many more bytes in each row, and returns whether the tail has it.
+    let overlaps = |session: &mut Session, word: &str, bytes: usize| -> Result<bool> {
+        let padding = format!("pg_logical_emit_message(true, 'test', repeat('x', {bytes}))");
+        for _ in 0..BATCH {
+            session.simple(&format!("INSERT INTO t SELECT 0, '{word}' FROM {padding}"))?.ok()?;
         }
         Ok(String::from_utf8_lossy(&std::fs::read(&tail)?).matches(word).count() > 80)
     };
     it.cluster.slow(&it.writer, Duration::from_millis(15));
-    ensure!(!overlaps_after(&mut it.session, 2 * TRIAL, "needless")?, "the overlap went on");
+    for _ in 0..2 * TRIAL / BATCH {
+        overlaps(&mut it.session, "meanwhile", 10_000)?;
+    }
+    ensure!(!overlaps(&mut it.session, "needless", 10_000)?, "the overlap went on");
     it.wait_logged(&it.writer, "the overlapped flush steps aside")?;
-    scenario.step("the lines are quick, and flushes are slow");
+
+    scenario.step("commits are small, the lines quick, and flushes slow");
     it.cluster.heal();
-    overlaps_after(&mut it.session, VERDICT - 2 * TRIAL, "meanwhile")?;
     flushes.set_delay(Duration::from_millis(10))?;
-    ensure!(overlaps_after(&mut it.session, 3 * TRIAL, "again")?, "the overlap did not return");
+    let (began, mut commits) = (Instant::now(), BATCH);
+    while !overlaps(&mut it.session, &format!("after {commits};"), 0)? {
+        commits += BATCH;
+        // The next regular trial is more than 3,000 commits away.
+        ensure!(commits <= 3 * TRIAL, "the overlap did not return");
+    }
+    scenario.step(format!("it is back after {commits} commits and {:.1?}", began.elapsed()));
     check::copies_equal(&it.cluster)
 }
 

@@ -115,7 +115,8 @@ impl Aggregator {
         self.raise_own(&mut inner, Lsn(start.0 + wal.len() as u64));
         self.release(&mut inner);
         self.end_pauses(&inner);
-        let verdict = inner.early.as_mut().and_then(|early| self.count_flush(&mut early.trials));
+        let trials = inner.early.as_mut().map(|early| &mut early.trials);
+        let verdict = trials.and_then(|trials| self.count_flush(trials, wal.len()));
         drop(inner);
         if let Some(verdict @ Verdict { with, without }) = verdict {
             tracing::debug!(?with, ?without, pays = verdict.pays(), "tried the overlapped flush");
@@ -129,13 +130,13 @@ impl Aggregator {
         }
     }
 
-    fn count_flush(&self, trials: &mut Trials) -> Option<Verdict> {
+    fn count_flush(&self, trials: &mut Trials, bytes: usize) -> Option<Verdict> {
         #[cfg(feature = "sabotage")]
         if crate::sabotage::skips_trials() {
             return None;
         }
         let was_reading = trials.reads();
-        let verdict = trials.flushed();
+        let verdict = trials.flushed(bytes, self.now());
         if trials.reads() && !was_reading {
             self.early_wanted.notify_one();
         }

@@ -9,6 +9,7 @@ pub(crate) mod log_pipe;
 pub(crate) mod log_rotation;
 pub(crate) mod log_writer;
 pub(crate) mod postmaster_death;
+pub(crate) mod recent_log;
 pub(crate) mod server;
 pub(crate) mod supervisor;
 pub(crate) mod work;

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_core::{Lsn, Term};
 use quorate_link::clock;
-use quorate_postgres::{Error, LogMark, Mode, Tail};
+use quorate_postgres::{Error, Mode, Tail};
 
 use super::Database;
 use crate::shared::limits::{FREEZE_WAIT, POSITION_POLL, PROMOTE_WAIT};
@@ -65,23 +65,19 @@ impl Database {
     /// Stops the server unless the replay is complete.
     async fn replay_part(&self, tail: &Arc<Tail>, part: Range<Lsn>) -> Result<Replay, Error> {
         let end = part.end;
-        let mark = self.place(tail, part).await?;
+        let mark = self.server.log_mark();
+        self.place(tail, part).await?;
         let Err(error) = self.await_replay(end).await else { return Ok(Replay::Complete) };
         self.server.stop(Mode::Immediate).await;
-        match self.wal.with_files(move |options| Ok(mark.blames_record(options))).await? {
+        match self.server.blames_record(mark) {
             true => Ok(Replay::Rejected),
             false => Err(error),
         }
     }
 
-    /// Returns where the server's log ended before.
-    async fn place(&self, tail: &Arc<Tail>, part: Range<Lsn>) -> Result<LogMark, Error> {
+    async fn place(&self, tail: &Arc<Tail>, part: Range<Lsn>) -> Result<(), Error> {
         let (tail, bytes) = (Arc::clone(tail), self.wal.wal_segment_bytes().await?);
-        let placed = self.wal.with_files(move |options| {
-            let mark = LogMark::now(options);
-            tail.place(options, part, bytes).map(|()| mark)
-        });
-        placed.await
+        self.wal.with_files(move |options| tail.place(options, part, bytes)).await
     }
 
     async fn await_replay(&self, end: Lsn) -> Result<(), Error> {

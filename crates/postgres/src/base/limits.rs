@@ -52,8 +52,13 @@ pub const ORPHAN_WARN_EVERY: Duration = Duration::from_secs(5);
 /// Time after which Quorate's start fails if a PostgreSQL process of an earlier run still exists.
 pub const LEFTOVERS_MAX: Duration = Duration::from_secs(30);
 
-/// Bytes of PostgreSQL's log file that are searched for the reason of its exit.
-pub const LOG_TAIL_BYTES: u64 = 8192;
+/// Pauses before a page with a wrong checksum is read again. A read can overtake a write of the page, and
+/// the kernel may hold that write up for 200 ms.
+pub const PAGE_REREAD_PAUSES: [Duration; 3] =
+    [Duration::ZERO, Duration::from_millis(100), Duration::from_millis(400)];
+
+/// Bytes of PostgreSQL's log that are searched for the reason of its exit.
+pub const LOG_TAIL_BYTES: usize = 8192;
 
 /// Lines of a tool's output kept for its error message.
 pub const TOOL_TAIL_LINES: usize = 12;
@@ -136,7 +141,7 @@ pub const CLAIM_RETRY: Duration = Duration::from_millis(50);
 
 /// Bytes of PostgreSQL's log file that are searched for a missing tablespace directory. The message
 /// may be followed by a line for each client that was disconnected.
-pub const MISSED_TAIL_BYTES: u64 = 256 * 1024;
+pub const MISSED_TAIL_BYTES: usize = 256 * 1024;
 
 /// Longest use of a session that logged in by a fallback, such as a superuser: the best login may
 /// work again.

@@ -1,13 +1,9 @@
-//! Finds in the log file why a server has ended. `lc_messages` translates its messages and their
+//! Finds in the log why a server has ended. `lc_messages` translates its messages and their
 //! severities, but not the SQLSTATE and the kind of process in each line's prefix.
 
-use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
-use std::path::Path;
-
-use crate::base::ServerOptions;
 use crate::base::limits::MISSED_TAIL_BYTES;
 use crate::datadir::conf;
+use crate::process::recent_log::{LogMark, RecentLog};
 
 /// The processes whose errors can end the server, and that run no statements of clients.
 const OWN_PROCESSES: [&str; 4] = ["startup ", "postmaster ", "checkpointer ", "walwriter "];
@@ -17,23 +13,11 @@ const SURVIVED: [&str; 3] = ["LOG:", "WARNING:", "ERROR:"];
 
 const SIGSEGV: &str = "11";
 
-/// A place in the server's log file.
-#[derive(Debug, Clone, Copy)]
-pub struct LogMark(u64);
-
-impl LogMark {
-    /// The present end.
-    pub fn now(options: &ServerOptions) -> Self {
-        Self(options.log_file.metadata().map_or(0, |it| it.len()))
-    }
-
-    /// Whether the content of a WAL record has ended the server since.
-    pub fn blames_record(self, options: &ServerOptions) -> bool {
-        let log = |from| tail(&options.log_file, from, MISSED_TAIL_BYTES);
-        let recent = log(0);
-        let startup = startup_process(&recent);
-        log(self.0).lines().any(|line| blames_record(line, startup))
-    }
+/// Whether the content of a WAL record has ended the server since a mark.
+pub(crate) fn is_record_to_blame(log: &RecentLog, since: LogMark) -> bool {
+    let recent = log.since(LogMark::default(), MISSED_TAIL_BYTES);
+    let startup = startup_process(&recent);
+    log.since(since, MISSED_TAIL_BYTES).lines().any(|line| blames_record(line, startup))
 }
 
 /// The PID of the last startup process in a log. It logs a line whenever its stream of WAL ends.
@@ -41,21 +25,6 @@ fn startup_process(log: &str) -> Option<&str> {
     let is_its = |line: &&str| sqlstate(line).is_some() && conf::is_of(line, "startup ");
     let (head, _) = log.lines().rfind(is_its)?.split_once("] ")?;
     head.rsplit('[').next()
-}
-
-/// The last bytes that this run wrote to the log file; empty when it cannot be read.
-pub(crate) fn tail(log: &Path, from: u64, bytes: u64) -> String {
-    let read = || -> io::Result<Vec<u8>> {
-        let mut file = File::open(log)?;
-        let end = file.metadata()?.len();
-        // The file is shorter after a rotation.
-        let from = if from > end { 0 } else { from };
-        file.seek(SeekFrom::Start(from.max(end.saturating_sub(bytes))))?;
-        let mut found = Vec::new();
-        file.take(bytes).read_to_end(&mut found)?;
-        Ok(found)
-    };
-    String::from_utf8_lossy(&read().unwrap_or_default()).into_owned()
 }
 
 /// The last message of a log that explains why the server ended, from its severity on.

@@ -24,6 +24,7 @@ use crate::base::User;
 use crate::base::limits::LOG_PIPE_BYTES;
 use crate::process::crashes::Crashes;
 use crate::process::log_writer::LogWriter;
+use crate::process::recent_log::RecentLog;
 
 /// What that prefix has for a cancelled wait, and for a terminated one. Other messages share these
 /// SQLSTATEs, and cause false alarms.
@@ -46,6 +47,7 @@ pub(crate) struct LogPipe {
     is_reading: AtomicBool,
     alarms: AtomicU64,
     pub(crate) crashes: Crashes,
+    pub(crate) recent: RecentLog,
     pub(crate) writer: LogWriter,
 }
 
@@ -76,6 +78,7 @@ impl LogPipe {
             is_reading: AtomicBool::new(false),
             alarms: AtomicU64::new(0),
             crashes: Crashes::default(),
+            recent: RecentLog::default(),
             writer: LogWriter::start()?,
         };
         Ok((log, input))
@@ -105,8 +108,10 @@ impl LogPipe {
             self.alarms.fetch_add(1, Ordering::SeqCst);
         }
         self.is_reading.store(false, Ordering::SeqCst);
-        self.crashes.search(&buffer[KEPT..KEPT + len]);
-        self.writer.append(&buffer[KEPT..KEPT + len]);
+        let new = &buffer[KEPT..KEPT + len];
+        self.crashes.search(new);
+        self.recent.append(new);
+        self.writer.append(new);
         buffer.copy_within(len..len + KEPT, 0);
         read != Ok(0)
     }
@@ -207,6 +212,19 @@ mod tests {
         let before = alarms(&log);
         input.write_all(WARNING).unwrap();
         assert_eq!(alarms(&log), before + 1);
+    }
+
+    #[test]
+    fn a_panic_is_known_before_the_file_has_it_and_only_after_its_mark() {
+        use crate::process::exit_reason::is_record_to_blame;
+        let (log, input) = LogPipe::new().unwrap();
+        log.writer.write_to(File::options().write(true).open("/dev/full").unwrap());
+        let before = log.recent.end();
+        let panic = b"2027-01-03 06:49:58.1 UTC XX000 [7] startup PANIC:  invalid lp\n";
+        File::from(input).write_all(panic).unwrap();
+        log.drain();
+        assert!(is_record_to_blame(&log.recent, before));
+        assert!(!is_record_to_blame(&log.recent, log.recent.end()));
     }
 
     #[test]

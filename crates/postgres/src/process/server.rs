@@ -14,8 +14,10 @@ use tokio::sync::{oneshot, watch};
 
 use crate::base::limits::LIFELINE_RETRY;
 use crate::base::{Error, ServerOptions};
+use crate::process::exit_reason::is_record_to_blame;
 use crate::process::log_pipe::LogPipe;
 use crate::process::postmaster_death::Lifeline;
+use crate::process::recent_log::LogMark;
 use crate::process::supervisor::Supervisor;
 
 /// Whether the server runs.
@@ -145,6 +147,18 @@ impl Server {
     pub fn failed_processes(&self) -> Vec<i32> {
         self.log.drain();
         self.log.crashes.recent()
+    }
+
+    /// The end of all that the server has logged.
+    pub fn log_mark(&self) -> LogMark {
+        self.log.drain();
+        self.log.recent.end()
+    }
+
+    /// Whether the content of a WAL record has ended the server since that mark.
+    pub fn blames_record(&self, since: LogMark) -> bool {
+        self.log.drain();
+        is_record_to_blame(&self.log.recent, since)
     }
 
     /// Starts PostgreSQL as a standby. Returns the postmaster's pid as soon as the process exists;

@@ -28,8 +28,9 @@ use crate::base::limits::{
 use crate::base::procfs::DirId;
 use crate::base::{Error, ServerOptions, deathsig, procfs, tool};
 use crate::datadir::{conf, tablespace_directory};
-use crate::process::exit_reason::{reason, tail};
+use crate::process::exit_reason::reason;
 use crate::process::log_pipe::LogPipe;
+use crate::process::recent_log::LogMark;
 use crate::process::server::{Mode, Order, Start, Status};
 use crate::process::work::Work;
 use crate::wal::timelines;
@@ -54,8 +55,8 @@ struct Postmaster {
     child: Child,
     pidfd: OwnedFd,
     dir: DirId,
-    /// The size of the log file when this run began.
-    log_from: u64,
+    /// The end of the log when this run began.
+    log_from: LogMark,
     /// A stop is under way: its mode, and when to use a stronger means.
     stopping: Option<(Mode, Instant)>,
     /// The bytes that its checkpointer had written when the time limit of a fast stop began.
@@ -144,7 +145,7 @@ impl Supervisor {
             return Err(Error::Running(pid));
         }
         prepare(options, &how)?;
-        let log_from = fs::metadata(&options.log_file).map_or(0, |m| m.len());
+        let log_from = self.log.recent.end();
         self.log.writer.write_to(open_log(options).map_err(Error::io("open", &options.log_file))?);
         let mut child = spawn(options, how, &self.log_input)?;
         // A child keeps its pid until it is reaped, so this cannot open another process.
@@ -197,7 +198,7 @@ impl Supervisor {
         self.log.drain();
         self.log.writer.flush();
         let mut last_exit = how.to_owned();
-        let log = |bytes| tail(&self.options.log_file, postmaster.log_from, bytes);
+        let log = |bytes| self.log.recent.since(postmaster.log_from, bytes);
         if let Some(line) = reason(&log(LOG_TAIL_BYTES)) {
             last_exit = format!("{last_exit}: {line}");
         }

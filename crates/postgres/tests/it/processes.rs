@@ -7,7 +7,7 @@ use std::time::Instant;
 use quorate_postgres::{Mode, Status, kill_leftovers};
 use rustix::process::Signal;
 
-use crate::harness::{alive, directory, node, options, report, signal, until};
+use crate::harness::{alive, directory, node, node_without_data, options, report, signal, until};
 
 /// Environment variable of the copy of this test program that plays a Quorate which dies.
 const KILLED_AGENT: &str = "QUORATE_TEST_KILLED_AGENT";
@@ -202,4 +202,16 @@ async fn play_killed_agent(root: &std::path::Path) {
     let pid = node.start().await;
     println!("\npostmaster={pid}");
     std::future::pending::<()>().await;
+}
+
+#[tokio::test]
+async fn the_reason_of_an_exit_is_known_although_the_log_file_takes_nothing() {
+    let root = directory();
+    let mut options = (*node(root.path(), "a").await.options).clone();
+    options.log_file = "/dev/full".into();
+    std::fs::write(options.data_dir.join("postgresql.auto.conf"), "work_mem = much").unwrap();
+    let node = node_without_data(options);
+    node.server.start().await.unwrap();
+    let how = node.server.wait_exit().await.unwrap();
+    assert!(how.contains("FATAL:") && how.contains("contains errors"), "{how}");
 }

@@ -6,8 +6,8 @@ use quorate_tasks::spawn;
 use tokio::sync::mpsc;
 
 use crate::features::{
-    alerts, analyze, backup, failback, fitness, follow, lag, regions, slots, symptoms, validation,
-    vitals, warm,
+    alerts, analyze, backup, damage, failback, fitness, follow, lag, regions, slots, symptoms,
+    validation, vitals, warm,
 };
 use crate::node::{Node, Order};
 
@@ -83,6 +83,7 @@ impl Agent {
         spawn("alerts", alerts::run(Arc::clone(&self.alerts)));
         spawn("fitness", fitness::run(Arc::clone(&self.fitness)));
         spawn("wraparound", vitals::wraparound::run(Arc::clone(&self.vitals)));
+        spawn("damage", damage::run(Arc::clone(&self.node)));
         spawn("failback", failback::run(Arc::clone(&self.node)));
         spawn("warm", warm::run(Arc::clone(&self.buffers)));
         spawn("analyze", analyze::run(Arc::clone(&self.node)));

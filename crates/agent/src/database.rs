@@ -30,6 +30,7 @@ use crate::shared::limits::{FREEZE_WAIT, POSITION_POLL, PROMOTE_WAIT, START_WAIT
 
 mod access;
 mod answers;
+mod damage;
 pub(crate) mod deleted_data;
 mod directory;
 mod probes;
@@ -46,6 +47,7 @@ mod version;
 pub(crate) mod wake_postmaster;
 mod wal_files;
 
+pub use damage::DamagedPages;
 pub use directory::DataDirectory;
 use directory::{ASKS, FED, MUTE, REWOUND, SPOILT};
 pub use probes::{Facts, Probes};
@@ -66,6 +68,8 @@ pub struct Database {
     pub host: Option<Host>,
     /// Its data directory.
     pub directory: DataDirectory,
+    /// The damaged pages in that directory.
+    pub damage: DamagedPages,
     /// The patches and copies of that directory.
     pub transfers: Transfers,
     bookmarked_wal: AtomicU64,
@@ -123,6 +127,7 @@ impl Database {
     pub fn new(
         options: ServerOptions,
         claim: Claim,
+        node_dir: PathBuf,
         disk_probe: Option<PathBuf>,
         cluster: watch::Receiver<Arc<State>>,
         find_programs: FindPrograms,
@@ -155,6 +160,7 @@ impl Database {
                 Arc::clone(&server),
                 cluster.clone(),
             ),
+            damage: DamagedPages::open(Arc::clone(&options), node_dir),
             transfers: Transfers::new(Arc::clone(&options)),
             bookmarked_wal: AtomicU64::new(0),
             config: Config::new(&options, &server, cluster.clone(), host, &background),

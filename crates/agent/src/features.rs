@@ -6,6 +6,7 @@
 pub mod alerts;
 pub(crate) mod analyze;
 pub mod backup;
+pub(crate) mod damage;
 pub(crate) mod failback;
 pub mod fitness;
 pub mod follow;

@@ -99,7 +99,27 @@ pub(crate) trait JobHooks: Send + Sync {
         database: &'a Database,
         from: (&'a Source, &'a Settings),
         progress: Box<dyn FnMut(Step) + Send>,
-    ) -> BoxFuture<'a, Result<(), String>>;
+    ) -> BoxFuture<'a, Result<(), CopyFailure>>;
+}
+
+/// Why a copy from a follower's source has failed.
+pub(crate) enum CopyFailure {
+    /// The local server or its programs have reported this.
+    Postgres(quorate_postgres::Error),
+    /// Any other reason, as a sentence.
+    Other(String),
+}
+
+impl From<quorate_postgres::Error> for CopyFailure {
+    fn from(error: quorate_postgres::Error) -> Self {
+        Self::Postgres(error)
+    }
+}
+
+impl From<String> for CopyFailure {
+    fn from(why: String) -> Self {
+        Self::Other(why)
+    }
 }
 
 /// The features' part in one promotion, for which all clients wait. Both calls return at once unless

@@ -15,6 +15,7 @@ use crate::term::reign::Reign;
 
 pub mod coordinator;
 pub(crate) mod copy_space;
+pub(crate) mod damaged_source;
 mod early_fork;
 mod jobs;
 mod local;

@@ -214,6 +214,9 @@ pub struct RebuildRequest {
     /// The node. Default: the answering node.
     #[serde(default, deserialize_with = "node_name::optional")]
     pub node: Option<NodeId>,
+    /// Take the source's damaged pages too. A patch or a copy that has stopped at them continues.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_damage: bool,
 }
 
 /// A request to remove a node.

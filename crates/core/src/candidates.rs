@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::coordinator::{ClusterView, choose};
+use crate::damage::is_damaged;
 use crate::fitness::{is_checked, why_unfit};
 use crate::limits::REPLAY_SOON;
 use crate::role::Role;
@@ -50,6 +51,8 @@ impl Candidate {
 struct Rank {
     eligible: bool,
     end: Lsn,
+    /// Whether it knows of no damaged page.
+    intact: bool,
     priority: u8,
     /// Whether little WAL is left to replay before a promotion.
     replayed: bool,
@@ -82,12 +85,14 @@ pub fn candidates(view: &ClusterView<'_>) -> Vec<Candidate> {
             let replayed = view.status(node).is_some_and(|s| s.unreplayed() <= REPLAY_SOON);
             let ready_slots = view.status(node).map_or(0, |s| s.ready_slots);
             let has_anchor = view.status(node).is_some_and(|s| s.anchor_restart_ms == 0);
-            let rank = Rank { eligible, end, priority, replayed, ready_slots, has_anchor };
+            let intact = !is_damaged(view, node);
+            let rank = Rank { eligible, end, intact, priority, replayed, ready_slots, has_anchor };
             (rank, Candidate { node, eligible, unfit, needs_writer, because })
         })
         .collect();
     ranked.sort_by(|(a, this), (b, that)| b.cmp(a).then_with(|| this.node.cmp(&that.node)));
     let best = ranked.first().filter(|(rank, _)| rank.eligible).map(|(rank, _)| rank.end);
+    let best_is_intact = ranked.first().is_some_and(|(rank, _)| rank.intact);
     let best_has_anchor = ranked.first().is_some_and(|(rank, _)| rank.has_anchor);
     let best_slots = ranked.first().map_or(0, |(rank, _)| rank.ready_slots);
     ranked
@@ -98,6 +103,9 @@ pub fn candidates(view: &ClusterView<'_>) -> Vec<Candidate> {
                 let behind = best.unwrap_or_default().bytes_since(rank.end);
                 candidate.because = match (place, behind) {
                     (0, _) => "the next writer: the most advanced WAL".to_owned(),
+                    (_, 0) if best_is_intact && !rank.intact => {
+                        "equal WAL, but a damaged page".to_owned()
+                    }
                     (_, 0) if !rank.replayed => "equal WAL, but more WAL to replay".to_owned(),
                     (_, 0) if rank.ready_slots < best_slots => {
                         "equal WAL, but fewer streams and slots would continue".to_owned()
@@ -126,7 +134,14 @@ pub fn planned_successor(view: &ClusterView<'_>) -> Option<NodeId> {
     })
 }
 
-/// That node, while it runs and does not know yet whether its host suits the data.
+/// That node, if it is intact and another candidate is not. The switchover must then wait for this
+/// very node, or the damaged one could win with more WAL.
+pub fn intact_successor(view: &ClusterView<'_>) -> Option<NodeId> {
+    candidates(view).iter().find(|it| it.suits_switchover() && is_damaged(view, it.node))?;
+    planned_successor(view).filter(|node| !is_damaged(view, *node))
+}
+
+/// The planned successor, while it runs and does not know yet whether its host suits the data.
 pub fn checking_successor(view: &ClusterView<'_>) -> Option<NodeId> {
     planned_successor(view).filter(|node| prospects(view, *node).0 && !is_checked(view, *node))
 }

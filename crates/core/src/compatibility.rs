@@ -35,6 +35,9 @@ pub const FORMAT: u32 = 26;
 /// The first format that has the mode `direct`, and records choices in `gateway.chosen`.
 pub const CHOICES_FORMAT: u32 = 26;
 
+/// The first format whose standbys take turns with backups.
+pub const TURNS_FORMAT: u32 = 26;
+
 /// The first format whose pools can close a connection whose work is lost.
 pub const LOST_WORK_FORMAT: u32 = 21;
 

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::authority::{Phase, elect};
 use crate::because::{Because, list};
+use crate::damage::is_damaged;
 use crate::document::Document;
 use crate::fitness::{Harm, harm};
 use crate::human_readable::seconds;
@@ -489,6 +490,7 @@ pub(crate) fn choose(
                 (authority.preferred == Some(**n), harm(view, **n) < Harm::Unknown),
                 !leaving(n),
                 (
+                    !is_damaged(view, **n),
                     view.status(**n).is_some_and(|s| !s.symptoms.has_bad_disk()),
                     std::cmp::Reverse(harm(view, **n)),
                 ),

@@ -14,6 +14,7 @@ mod backups;
 mod claims;
 mod cluster;
 mod copies;
+mod damage;
 mod distance;
 mod fitness;
 mod hosts;
@@ -76,6 +77,7 @@ pub fn findings(knowledge: Knowledge<'_>) -> Vec<Finding> {
         awaited_copy::find,
         cluster::find,
         fitness::find,
+        damage::find,
         copies::find,
         zones::find,
         replay::find,

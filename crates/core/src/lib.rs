@@ -37,6 +37,7 @@ pub mod authority;
 pub mod candidates;
 pub mod coordinator;
 pub mod copy_space;
+pub mod damage;
 pub mod disk;
 pub mod drain;
 pub mod failback;

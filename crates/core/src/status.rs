@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::backup::{Archived, BackupFacts, Copying, Coverage, FolderStatus};
 use crate::because::Because;
 use crate::compatibility::FORMAT;
+use crate::damage::Damage;
 use crate::drain::DrainStatus;
 use crate::limits::{LOOP_FLUSHES, LOOP_STALLED};
 use crate::region::RegionSummary;
@@ -358,6 +359,9 @@ pub struct NodeStatus {
     /// Its part in the cluster's backups.
     #[serde(default, skip_serializing_if = "BackupFacts::is_empty")]
     pub backups: BackupFacts,
+    /// Its damaged pages.
+    #[serde(default, skip_serializing_if = "Damage::is_empty")]
+    pub damage: Damage,
     /// Its part in a switchover, a drain, a stop or a restart.
     #[serde(default, skip_serializing_if = "DrainStatus::is_default")]
     pub drain: DrainStatus,
@@ -440,6 +444,7 @@ impl NodeStatus {
             anchor_restart_ms: 0,
             copying: None,
             backups: BackupFacts::default(),
+            damage: Damage::default(),
             drain: DrainStatus::default(),
             document: 0,
             coordinating: None,

@@ -9,6 +9,7 @@ pub(crate) mod former_files;
 pub mod host;
 pub(crate) mod own_archiving;
 pub mod page_cache;
+pub(crate) mod page_files;
 pub(crate) mod settings_trial;
 pub(crate) mod slot_files;
 pub(crate) mod tablespace_directory;

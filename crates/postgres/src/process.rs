@@ -12,4 +12,5 @@ pub(crate) mod postmaster_death;
 pub(crate) mod recent_log;
 pub(crate) mod server;
 pub(crate) mod supervisor;
+pub(crate) mod suspect_pages;
 pub(crate) mod work;

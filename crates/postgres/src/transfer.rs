@@ -23,8 +23,10 @@ mod patch;
 mod patch_file;
 pub(crate) mod rewind;
 pub(crate) mod rewind_cost;
+mod rewind_pages;
 mod source;
 mod space;
+mod verify;
 mod worker;
 
 use std::path::Path;
@@ -37,6 +39,7 @@ pub use quorate_wal::patch::Doubt;
 use source::Session;
 pub use space::{Held, free_for_copy, may_compress};
 use tokio::sync::{Mutex, OwnedMutexGuard};
+pub use verify::OnDamage;
 pub use worker::Step;
 
 use crate::base::procfs::DirId;
@@ -57,6 +60,7 @@ type Turn = Arc<OwnedMutexGuard<()>>;
 pub struct Transfers {
     options: Arc<ServerOptions>,
     turn: Arc<Mutex<()>>,
+    on_damage: OnDamage,
     /// For tests.
     #[cfg(feature = "sabotage")]
     pub sabotage: Sabotage,
@@ -68,9 +72,16 @@ impl Transfers {
         Self {
             options,
             turn: Arc::default(),
+            on_damage: OnDamage::Stop,
             #[cfg(feature = "sabotage")]
             sabotage: Arc::new(|_| false),
         }
+    }
+
+    /// A handle for the same directory, which treats the source's damaged pages that way.
+    #[must_use]
+    pub fn with(&self, on_damage: OnDamage) -> Self {
+        Self { on_damage, ..self.clone() }
     }
 
     /// Waits until a dropped patch or copy has ended, and applies a complete patch (rule 8). Call this
@@ -90,7 +101,7 @@ impl Transfers {
     /// or a complete patch.
     ///
     /// # Errors
-    /// [`Error::Doubt`] if it must be copied. After any other error, try again.
+    /// [`Error::Doubt`] if it must be copied; [`Error::DamagedSource`]. After any other error, try again.
     pub async fn patch(
         &self,
         writer: &Path,

@@ -220,6 +220,7 @@ async fn build_node(config: &Config) -> Result<(Arc<Node>, mpsc::Receiver<Order>
         Database::new(
             options,
             claim,
+            config.dir.clone(),
             probe,
             consensus.watch(),
             crate::database::find_programs(config),

@@ -20,7 +20,9 @@ use crate::features::pacing::Pacing;
 use crate::features::slots::anchor;
 use crate::features::slots::anchor::winner::Winner;
 use crate::features::warm;
-use crate::hooks::{FeatureFacts, JobHooks, LoopHooks, Pacer, ProgressLines, Promotion, TermHooks};
+use crate::hooks::{
+    CopyFailure, FeatureFacts, JobHooks, LoopHooks, Pacer, ProgressLines, Promotion, TermHooks,
+};
 use crate::wal::feed::Follow;
 
 impl LoopHooks for Agent {
@@ -98,7 +100,7 @@ impl JobHooks for Agent {
         database: &'a Database,
         from: (&'a Source, &'a Settings),
         progress: Box<dyn FnMut(Step) + Send>,
-    ) -> BoxFuture<'a, Result<(), String>> {
+    ) -> BoxFuture<'a, Result<(), CopyFailure>> {
         Box::pin(follow::clone(&self.following, database, from, progress))
     }
 }

@@ -20,7 +20,8 @@ impl Database {
         // A clean shutdown would write diverged pages, and remove WAL that a bookmark needs.
         self.server.stop(Mode::Immediate).await;
         self.directory.discard_unlogged().await;
-        let moved = self.transfers.patch(&copy_dir(&self.options), progress).await?;
+        let transfers = self.transfers.with(self.damage.on_damage());
+        let moved = transfers.patch(&copy_dir(&self.options), progress).await?;
         Ok(moved.map(|moved| log("patched", moved)).is_some())
     }
 
@@ -33,10 +34,24 @@ impl Database {
         self.directory.before_copy().await?;
         let writer = copy_dir(&self.options);
         let rate = self.cluster.borrow().document().clone_max_rate_mb;
-        match Box::pin(self.transfers.copy((&writer, rate), settings, &mut progress)).await {
+        let on_damage = self.damage.on_damage();
+        match Box::pin(self.transfers.with(on_damage).copy(
+            (&writer, rate),
+            settings,
+            &mut progress,
+        ))
+        .await
+        {
             Err(Error::Doubt(why)) => {
                 tracing::warn!(%why, "copying with pg_basebackup, which cannot continue later");
-                clone_at_rate(&self.options, settings, &writer, rate, copied(progress)).await?;
+                clone_at_rate(
+                    &self.options,
+                    settings,
+                    &writer,
+                    (rate, on_damage),
+                    copied(progress),
+                )
+                .await?;
             }
             moved => log("copied", moved?),
         }

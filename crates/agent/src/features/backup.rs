@@ -17,8 +17,8 @@ use folder::{check_own, writable};
 use quorate_api::backups::{BackupLine, BackupsReport, Progress, Step};
 use quorate_backup::{Catalog, Store, StoreError};
 use quorate_core::backup::{
-    Archived, BackupFacts, BackupId, BadPage, Copying, Coverage, Gap, Kept, Listing, Object,
-    Standing, choose_node, restorable, restorable_backups,
+    Archived, BackupFacts, BackupId, Copying, Coverage, Gap, Kept, Listing, Object, Standing,
+    choose_node, restorable, restorable_backups,
 };
 use quorate_core::state::{Left, State};
 use quorate_core::status::NodeStatus;
@@ -39,7 +39,6 @@ use crate::shared::limits::{
 
 mod archive;
 mod coverage;
-mod damage;
 mod document;
 mod drill;
 mod expire;
@@ -78,10 +77,8 @@ pub struct Backups {
     hurry: Notify,
     /// The backup that is being taken here, or the last one.
     taken: Mutex<Option<Progress>>,
-    /// The pages that [`damage`] reports.
-    damaged: Mutex<Vec<BadPage>>,
-    /// Locked while the file of those pages is updated.
-    damage_list: tokio::sync::Mutex<()>,
+    /// The last full backup that was taken here.
+    last_full: Mutex<Option<BackupId>>,
     /// Shared by all requests of operators that read the archive now.
     asks: Arc<()>,
     /// The summary of the archive that this node last read as the writer.
@@ -106,8 +103,7 @@ impl Backups {
             archiving: Mutex::default(),
             hurry: Notify::default(),
             taken: Mutex::default(),
-            damaged: Mutex::default(),
-            damage_list: tokio::sync::Mutex::default(),
+            last_full: Mutex::default(),
             asks: Arc::default(),
             coverage: Mutex::default(),
             relist: AtomicBool::default(),
@@ -272,10 +268,12 @@ async fn asked<T: Send + 'static>(
 pub(crate) fn facts(backups: &Backups, state: &State) -> BackupFacts {
     let has_archive = state.documents.back().is_some_and(|v| v.document.archive.to.is_some());
     let failed = backups.progress().filter(|progress| progress.step == Step::Failed);
+    let damage = backups.node.parts.database.as_ref().map(|database| database.damage.report());
     BackupFacts {
         host: head::host(backups).filter(|_| has_archive),
         failed: failed.map(|progress| progress.backup),
-        damaged: lock(&backups.damaged).clone(),
+        last_full: *lock(&backups.last_full),
+        damaged: damage.unwrap_or_default().wrong_checksums(),
     }
 }
 

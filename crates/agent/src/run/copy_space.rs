@@ -11,11 +11,12 @@ use quorate_core::node::Data;
 use quorate_core::state::{Change, Source};
 use quorate_core::{Because, Moment, NodeId, Term};
 use quorate_link::clock;
-use quorate_postgres::transfer::{Held, free_for_copy};
+use quorate_postgres::transfer::{Held, OnDamage, free_for_copy};
 use quorate_postgres::{Error, copy_dir};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
+use super::damaged_source::known_on_writer;
 use super::messages::{Handles, Message, Outcome, failed};
 use crate::database::Database;
 use crate::node::Node;
@@ -147,6 +148,12 @@ impl Room<'_> {
     }
 
     async fn delete(&mut self, held: &Held, space: &Space, holders: &str) -> Result<(), Error> {
+        // The old data may have the last good versions of these pages.
+        let damaged = known_on_writer(&self.handles.node);
+        if !damaged.is_empty() && self.database.damage.on_damage() == OnDamage::Stop {
+            self.report(None).await;
+            return Err(Error::DamagedSource(damaged));
+        }
         let node = Arc::clone(&self.handles.node);
         let leads = node.parts.consensus.state().lead.leads();
         let text = format!(

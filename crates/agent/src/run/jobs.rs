@@ -8,6 +8,7 @@ use quorate_core::{Lsn, NodeId, Term, TimelineId};
 use quorate_postgres::Mode;
 use tokio::task::JoinHandle;
 
+use super::damaged_source::from_intact_source;
 use super::early_fork;
 use super::messages::{Handles, Message, Outcome, failed};
 use super::new_data::{clone, give_up_without_wal, install, patch, rewind, settle};
@@ -145,6 +146,7 @@ impl Jobs {
             Outcome::Spoilt { why } => Some(why.clone()),
             Outcome::Done
             | Outcome::Diverged { .. }
+            | Outcome::SourceDamaged(_)
             | Outcome::Frozen(_)
             | Outcome::Promoted { .. }
             | Outcome::NotPromoted { .. } => None,
@@ -191,9 +193,18 @@ async fn run(
         Plan::Promote(term, timeline, from) => {
             promote(handles, database, term, timeline, from).await
         }
-        Plan::Clone(from, term) => clone(handles, database, (from, term)).await,
-        Plan::Patch(from, term) => Box::pin(patch(handles, database, (from, term))).await,
-        Plan::Rewind(from, term) => rewind(handles, database, (from, term), fork).await,
+        Plan::Clone(from, term) => {
+            let attempt = || clone(handles, database, (from, term));
+            from_intact_source(handles, database, from, attempt).await
+        }
+        Plan::Patch(from, term) => {
+            let attempt = || patch(handles, database, (from, term));
+            from_intact_source(handles, database, from, attempt).await
+        }
+        Plan::Rewind(from, term) => {
+            let attempt = || rewind(handles, database, (from, term), fork);
+            from_intact_source(handles, database, from, attempt).await
+        }
         Plan::ExchangeVersion(major) => match database.exchange_version(major).await {
             Ok(()) => Outcome::Done,
             Err(e) => failed("change the major version", &e),

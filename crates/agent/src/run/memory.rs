@@ -182,7 +182,7 @@ impl Memory {
                 tracing::warn!(%term, why, "the promotion failed");
                 self.terms.surrender(node, term, SurrenderReason::BadPromotion);
             }
-            Outcome::Failed { .. } => {}
+            Outcome::Failed { .. } | Outcome::SourceDamaged(_) => {}
             Outcome::Spoilt { why } => {
                 tracing::warn!(why, "the data directory is unusable: this node copies it again")
             }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_core::damage::BadPage;
 use quorate_core::finding::Finding;
 use quorate_core::report::Report;
 use quorate_core::state::Change;
@@ -67,11 +68,16 @@ pub(super) enum Outcome {
     NotPromoted { term: Term, why: String },
     /// It failed. The next decision may try it again.
     Failed { what: &'static str, why: String },
+    /// An attempt has stopped at these damaged pages of its source. The job then waits, and does not end.
+    SourceDamaged(Vec<BadPage>),
     /// The data is unusable: after a rewind, by a damaged patch, or without its WAL.
     Spoilt { why: String },
 }
 
 pub(super) fn failed(what: &'static str, error: &quorate_postgres::Error) -> Outcome {
+    if let quorate_postgres::Error::DamagedSource(pages) = error {
+        return Outcome::SourceDamaged(pages.clone());
+    }
     let mut why = error.to_string();
     let mut source = std::error::Error::source(error);
     while let Some(cause) = source {

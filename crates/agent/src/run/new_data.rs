@@ -14,6 +14,7 @@ use super::copy_space::within_space;
 use super::memory::other_writer;
 use super::messages::{Handles, Message, Outcome, failed};
 use crate::database::Database;
+use crate::hooks::CopyFailure;
 use crate::shared::limits::TRANSFER_REPORT_EVERY;
 
 /// Copies the data directory: from the archive if that can serve, and otherwise from the writer.
@@ -31,6 +32,7 @@ async fn from_anywhere(handles: &Handles, database: &Database, source: (NodeId, 
     let report = move |text| drop(messages.try_send(Message::Progress(text)));
     if hooks.copy_from_archive(database, Arc::new(report)).await {
         database.relays.copy.set_target(None);
+        database.damage.forget_old_data().await;
         return Outcome::Done;
     }
     let outcome = Box::pin(from_source(handles, database, source)).await;
@@ -42,6 +44,14 @@ async fn from_anywhere(handles: &Handles, database: &Database, source: (NodeId, 
 
 /// Copies from the writer, or from a follower's source.
 async fn from_source(handles: &Handles, database: &Database, source: (NodeId, Term)) -> Outcome {
+    let outcome = copy(handles, database, source).await;
+    if matches!(outcome, Outcome::Done) {
+        database.damage.forget_old_data().await;
+    }
+    outcome
+}
+
+async fn copy(handles: &Handles, database: &Database, source: (NodeId, Term)) -> Outcome {
     let Handles { node, hooks, messages } = handles;
     database.relays.copy.set_target(Some(hooks.copy_target(source)));
     let state = node.parts.consensus.state();
@@ -51,8 +61,12 @@ async fn from_source(handles: &Handles, database: &Database, source: (NodeId, Te
         let copied =
             hooks.copy_from_source(database, (source, &settings), Box::new(progress)).await;
         database.relays.copy.set_target(None);
-        let failed = |why| Outcome::Failed { what: "copy the data directory", why };
-        return copied.map_or_else(failed, |()| Outcome::Done);
+        let what = "copy the data directory";
+        return match copied {
+            Ok(()) => Outcome::Done,
+            Err(CopyFailure::Postgres(error)) => failed(what, &error),
+            Err(CopyFailure::Other(why)) => Outcome::Failed { what, why },
+        };
     }
     tracing::info!(from = %source.0, "copying the data directory");
     let result = database.copy(&node.standby_settings(database), progress).await;
@@ -128,10 +142,10 @@ pub(super) async fn rewind(
     if is_copy_quicker(database).await {
         return Box::pin(from_source(handles, database, source)).await;
     }
-    match database.transfers.check_rewind(fork.unwrap_or_default()).await {
+    match check_rewind(handles, database, fork.unwrap_or_default()).await {
         Ok(()) => {}
         Err(Error::Doubt(doubt)) => return copy_instead(handles, database, source, &doubt).await,
-        Err(error) => return failed("read the local WAL", &error),
+        Err(error) => return failed("prepare the rewind", &error),
     }
     let mut report = progress(messages);
     let copied = move |(done, total)| report(Step::Bytes("copied", done, total));
@@ -151,9 +165,19 @@ pub(super) async fn rewind(
     }
 }
 
+async fn check_rewind(handles: &Handles, database: &Database, fork: Lsn) -> Result<(), Error> {
+    let transfers = database.transfers.with(database.damage.on_damage());
+    transfers.check_rewind(fork).await?;
+    let writer = quorate_postgres::copy_dir(&database.options);
+    transfers.check_rewind_pages(&writer, fork, progress(&handles.messages)).await
+}
+
 pub(super) async fn install(database: &Database, timeline: TimelineId) -> Outcome {
     match database.directory.install(timeline).await {
-        Ok(()) => Outcome::Done,
+        Ok(()) => {
+            database.damage.forget_old_data().await;
+            Outcome::Done
+        }
         Err(e) => failed("install the restored data", &e),
     }
 }

@@ -57,6 +57,7 @@ pub(super) fn publish(handles: &Handles, memory: &Memory, state: &State, decisio
             }
             _ => None,
         },
+        damage: database.map(|d| d.damage.report()).unwrap_or_default(),
         drain: node.draining.status(),
         document: memory.directory.document,
         coordinating: parts.consensus.is_leader().then(|| node.coordinator_reason()),

@@ -196,7 +196,7 @@ pub const ARCHIVE_SEAL_WAIT: Duration = Duration::from_secs(10);
 /// How long archiving waits for PostgreSQL to end a segment that has too many pieces.
 pub const SEGMENT_END_WAIT: Duration = Duration::from_secs(1);
 /// Largest list of damaged pages that is read.
-pub const DAMAGE_FILE_MAX: u64 = 64 * 1024;
+pub const DAMAGE_FILE_MAX: u64 = 1024 * 1024;
 /// How long a backup waits for the writer to begin archiving, which may wait for an overdue head.
 pub const BACKUP_FOLDER_WAIT: Duration = Duration::from_secs(60);
 /// How often a node looks whether it has to take a backup, or to remove old ones.

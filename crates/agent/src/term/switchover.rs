@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_core::candidates::{checking_successor, planned_successor};
+use quorate_core::candidates::{checking_successor, intact_successor, planned_successor};
 use quorate_core::fitness::why_unfit;
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::limits::SWITCHOVER_LAG;
@@ -72,6 +72,7 @@ impl Preparation {
             return Err(not_streaming(target));
         }
         self.await_check(target).await?;
+        let target = target.or_else(|| node.with_view(intact_successor));
         self.progress.send_replace(Some("warming the next writer's cache".to_owned()));
         self.hooks.warm_successor(target).await;
         self.checkpoint().await?;

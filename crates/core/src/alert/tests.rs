@@ -380,7 +380,7 @@ fn every_rule_is_in_the_table_once_and_can_fire() {
     let page = crate::backup::BadPage { file: "base/5/16384".to_owned(), block: 1 };
     world.status("n3").backups.damaged.push(page);
     let damaged = &world.found()[&Key { rule: Rule::PageDamaged, subject: "n3".to_owned() }];
-    let expected = "a backup found a wrong checksum on n3 in block 1 of file base/5/16384";
+    let expected = "there is a wrong checksum on n3 in block 1 of file base/5/16384";
     assert_eq!(damaged.sentence, expected);
     seen.extend(world.found().keys().map(|k| k.rule));
 

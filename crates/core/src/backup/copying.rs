@@ -28,13 +28,19 @@ pub struct BackupFacts {
     /// The node's last backup, if that failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<BackupId>,
-    /// The first damaged pages that a backup has found, as far as they are unchanged since.
+    /// The last full backup that the node has taken since its start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_full: Option<BackupId>,
+    /// The node's first pages with a wrong checksum. Releases before 0.7.0 read only these, and not
+    /// the status's `damage`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damaged: Vec<BadPage>,
 }
 
-/// A data page with a wrong checksum.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
+/// The place of a damaged data page.
+#[derive(
+    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 pub struct BadPage {
     /// The file: relative to the data directory, or absolute in a tablespace.
     pub file: String,

@@ -6,13 +6,15 @@ use super::{BackupId, BackupSpec};
 use crate::NodeId;
 use crate::authority::Phase;
 use crate::because::Because;
-use crate::compatibility::FOLDER_FORMAT;
+use crate::compatibility::{FOLDER_FORMAT, TURNS_FORMAT};
 use crate::coordinator::ClusterView;
+use crate::damage::is_damaged;
 use crate::role::Role;
 use crate::status::Doing;
 
 /// Chooses the node for a backup: the standby whose load matters least, or the writer if no standby
-/// can take it. After a failure, the next node gets its turn. `avoid` are nodes that must not be
+/// can take it. Equal standbys take turns from one full backup to the next, because that verifies all
+/// pages of its node. After a failure, the next node gets its turn. `avoid` are nodes that must not be
 /// chosen.
 ///
 /// # Errors
@@ -49,10 +51,14 @@ pub fn choose_node(
     let document = state.document();
     let standbys = state.data_nodes().filter(|n| *n != writer && can_copy(view, writer, *n));
     let mut order: Vec<NodeId> = standbys.collect();
+    // Each node begins a scheduled backup by itself, so all must have the same order.
+    let take_turns =
+        order.iter().all(|n| view.status(*n).is_some_and(|s| s.format >= TURNS_FORMAT));
     order.sort_by_key(|n| {
         let spec = document.node(*n);
+        let turn = view.status(*n).and_then(|s| s.backups.last_full).filter(|_| take_turns);
         // Of equal roles, the one that serves the fewest reads, then the least wanted candidate.
-        (state.leaving.contains(n), rank(spec.role), spec.weight, spec.priority, Reverse(*n))
+        (state.leaving.contains(n), rank(spec.role), spec.weight, turn, spec.priority, Reverse(*n))
     });
     order.push(writer);
     let first = order[0];
@@ -61,6 +67,9 @@ pub fn choose_node(
     order.retain(|n| !avoid.contains(n) && (*n == first || steps_in(*n) || !avoid.is_empty()));
     match order.into_iter().min_by_key(|n| trouble(view, writer, *n)) {
         None => refused("the backup has failed on every node that can take one".to_owned()),
+        Some(node) if node != first && is_damaged(view, first) => {
+            chosen(node, format!("{node} takes the backup: {first} has a damaged page"))
+        }
         Some(node) if node != first => {
             chosen(node, format!("{node} takes the backup: a backup has failed on {first}"))
         }
@@ -90,7 +99,7 @@ fn trouble(
     let newest = view.status(writer).and_then(|s| s.writer.as_ref()?.coverage?.newest);
     let Some(facts) = view.status(node).map(|status| &status.backups) else { return (false, None) };
     let failed = facts.failed.filter(|failed| Some(*failed) > newest);
-    (!facts.damaged.is_empty(), failed.map(|failed| (node == writer, failed)))
+    (is_damaged(view, node), failed.map(|failed| (node == writer, failed)))
 }
 
 /// Whether a standby may be copied: it follows, and is within its contract.

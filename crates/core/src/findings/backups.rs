@@ -5,7 +5,6 @@ use std::time::Duration;
 use super::{Scene, of_rule};
 use crate::alert::Rule;
 use crate::backup::Archived;
-use crate::because::list;
 use crate::document::Document;
 use crate::drill::LastRestore;
 use crate::finding::{Finding, Severity};
@@ -17,11 +16,6 @@ const AREA: &str = "backups";
 
 pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
     for (node, status) in scene.statuses() {
-        if !status.backups.damaged.is_empty() {
-            let pages = list(&status.backups.damaged);
-            let sentence = format!("a backup found a wrong checksum on {node} in {pages}");
-            all.push(of_rule(AREA, Rule::PageDamaged, sentence).about(node).critical());
-        }
         if let Some(sentence) = unarchived(status).or_else(|| lacks_wal(status, &scene.document)) {
             all.push(of_rule(AREA, Rule::ArchiveBehind, sentence).about(node));
         } else if let Some(sentence) = failing(status) {

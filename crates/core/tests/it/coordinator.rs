@@ -22,6 +22,7 @@ use quorate_core::{Because, Change, Lsn, Moment, NodeId, Policy, Rule, Term};
 use crate::fixture::{member, node, reign, report, rule, state};
 
 mod awaited_copy;
+mod damage;
 mod distance;
 mod fitness;
 mod full_disks;

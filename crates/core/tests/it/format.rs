@@ -132,6 +132,7 @@ const NEWER: &[(&str, &str)] = &[
     ("status::NodeStatus", "anchor_restart_ms"),
     ("status::NodeStatus", "backups"),
     ("status::NodeStatus", "copying"),
+    ("status::NodeStatus", "damage"),
     ("status::NodeStatus", "drain"),
     ("status::NodeStatus", "format"),
     ("status::NodeStatus", "ready_slots"),

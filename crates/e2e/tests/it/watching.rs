@@ -44,7 +44,7 @@ fn scrape(cluster: &Cluster, node: &str) -> Result<String> {
 }
 
 /// Waits until the first series that contains all these parts has this value.
-fn shows(cluster: &Cluster, node: &str, parts: &[&str], value: &str) -> Result<()> {
+pub(crate) fn shows(cluster: &Cluster, node: &str, parts: &[&str], value: &str) -> Result<()> {
     let mut last = None;
     let waited =
         cluster.wait_until(limits::RECOVER, &format!("{node} has {parts:?} {value}"), || {

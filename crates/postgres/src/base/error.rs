@@ -164,6 +164,9 @@ pub enum Error {
     /// A patch or a copy that can continue is not certain to be right, so the node takes a slower way.
     #[error(transparent)]
     Doubt(#[from] quorate_wal::patch::Doubt),
+    /// A patch or a copy has stopped, because its source has these damaged pages.
+    #[error("the source has a wrong checksum in {}", quorate_core::because::list(.0.iter().take(1)))]
+    DamagedSource(Vec<quorate_core::damage::BadPage>),
     /// The connection to PostgreSQL failed.
     #[error("cannot connect to PostgreSQL")]
     Connect(#[source] tokio_postgres::Error),
@@ -265,6 +268,7 @@ impl Error {
             | Self::Place { .. }
             | Self::Past { .. }
             | Self::Anchor(_)
+            | Self::DamagedSource(_)
             | Self::Setting { .. }
             | Self::Leftover { .. } => Retry::Operator,
             Self::Io { .. }
@@ -366,6 +370,7 @@ impl Error {
             Self::Running(_) => "Stop the server first.",
             Self::Leftover { .. } => "Kill the process of the earlier run, then restart Quorate.",
             Self::Promote { .. } => "Do nothing: the coordinator runs another election.",
+            Self::DamagedSource(_) => "See `quorate alerts runbook page-damaged`.",
             Self::Anchor(_) => "See `quorate slots`.",
             Self::Unreadable { .. } => "Report this error with your version of PostgreSQL.",
         }

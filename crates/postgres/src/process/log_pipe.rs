@@ -25,6 +25,7 @@ use crate::base::limits::LOG_PIPE_BYTES;
 use crate::process::crashes::Crashes;
 use crate::process::log_writer::LogWriter;
 use crate::process::recent_log::RecentLog;
+use crate::process::suspect_pages::SuspectPages;
 
 /// What that prefix has for a cancelled wait, and for a terminated one. Other messages share these
 /// SQLSTATEs, and cause false alarms.
@@ -47,6 +48,7 @@ pub(crate) struct LogPipe {
     is_reading: AtomicBool,
     alarms: AtomicU64,
     pub(crate) crashes: Crashes,
+    pub(crate) suspect_pages: SuspectPages,
     pub(crate) recent: RecentLog,
     pub(crate) writer: LogWriter,
 }
@@ -78,6 +80,7 @@ impl LogPipe {
             is_reading: AtomicBool::new(false),
             alarms: AtomicU64::new(0),
             crashes: Crashes::default(),
+            suspect_pages: SuspectPages::default(),
             recent: RecentLog::default(),
             writer: LogWriter::start()?,
         };
@@ -110,6 +113,7 @@ impl LogPipe {
         self.is_reading.store(false, Ordering::SeqCst);
         let new = &buffer[KEPT..KEPT + len];
         self.crashes.search(new);
+        self.suspect_pages.search(new);
         self.recent.append(new);
         self.writer.append(new);
         buffer.copy_within(len..len + KEPT, 0);

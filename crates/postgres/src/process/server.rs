@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use quorate_core::TimelineId;
+use quorate_core::damage::BadPage;
 use rustix::event::{EventfdFlags, eventfd};
 use tokio::sync::{oneshot, watch};
 
@@ -147,6 +148,12 @@ impl Server {
     pub fn failed_processes(&self) -> Vec<i32> {
         self.log.drain();
         self.log.crashes.recent()
+    }
+
+    /// The pages that the log has called invalid since the last call. Any role can forge such a line, so
+    /// give them to [`PageFiles::damaged`](crate::PageFiles::damaged).
+    pub fn take_suspect_pages(&self) -> Vec<BadPage> {
+        self.log.suspect_pages.take()
     }
 
     /// The end of all that the server has logged.

@@ -35,6 +35,7 @@ mod pending_logins;
 mod platform;
 mod probe;
 mod promote;
+mod relation_names;
 pub(crate) mod rights;
 mod schema_dump;
 mod slots;

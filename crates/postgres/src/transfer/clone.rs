@@ -2,6 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_core::damage::{BadPage, DAMAGED_PAGES_MAX};
+
+use super::OnDamage;
 use crate::base::files::{remove_tree, replace};
 use crate::base::staging::Staging;
 use crate::base::{Error, ServerOptions, tool};
@@ -27,7 +30,8 @@ pub struct Cloned {
 /// bytes done and an estimate of all bytes, which may grow. Dropping the future ends the clone.
 ///
 /// # Errors
-/// [`Error::Tool`] when `pg_basebackup` fails, [`Error::Directory`], [`Error::Io`].
+/// [`Error::Tool`] when `pg_basebackup` fails, [`Error::DamagedSource`], [`Error::Directory`],
+/// [`Error::Io`].
 pub async fn clone_from(
     options: &ServerOptions,
     settings: &Settings,
@@ -47,11 +51,12 @@ pub async fn clone_at_rate(
     options: &ServerOptions,
     settings: &Settings,
     conn_dir: &Path,
-    megabytes: Option<u32>,
+    (megabytes, on_damage): (Option<u32>, OnDamage),
     progress: impl FnMut(u64, u64),
 ) -> Result<Cloned, Error> {
     let rate = megabytes.map(|megabytes| format!("--max-rate={megabytes}M"));
-    clone(options, settings, (conn_dir, rate.as_slice(), false), progress).await
+    let arguments: Vec<_> = rate.into_iter().chain(checksum_argument(on_damage)).collect();
+    clone(options, settings, (conn_dir, &arguments, false), progress).await
 }
 
 /// As [`clone_from`], from a server that Quorate does not run. Its configuration stays behind,
@@ -62,10 +67,16 @@ pub async fn clone_at_rate(
 pub async fn clone_foreign(
     options: &ServerOptions,
     settings: &Settings,
-    conn_dir: &Path,
+    (conn_dir, on_damage): (&Path, OnDamage),
     progress: impl FnMut(u64, u64),
 ) -> Result<Cloned, Error> {
-    clone(options, settings, (conn_dir, &[], true), progress).await
+    let argument = checksum_argument(on_damage);
+    clone(options, settings, (conn_dir, argument.as_slice(), true), progress).await
+}
+
+/// By default, the server verifies each page that it sends, and reads a bad one again.
+fn checksum_argument(on_damage: OnDamage) -> Option<String> {
+    (on_damage == OnDamage::Take).then(|| "--no-verify-checksums".to_owned())
 }
 
 /// Replaces the data directory by one that `fill` makes at the given path, such as from a backup.
@@ -170,12 +181,24 @@ pub(crate) async fn copy(
         command.arg(format!("--tablespace-mapping={source}={at}"));
     }
     command.current_dir(into);
+    let mut damaged = Vec::new();
     let outcome = tool::run(command, None, |line| match parse_progress(line) {
         Some((done, total)) => progress(done, total),
-        None => tracing::info!(line, "pg_basebackup"),
+        None => {
+            tracing::info!(line, "pg_basebackup");
+            damaged.extend(damaged_page(line).filter(|_| damaged.len() < DAMAGED_PAGES_MAX));
+        }
     })
     .await?;
-    outcome.success("pg_basebackup").map(drop)
+    match outcome.success("pg_basebackup") {
+        Err(_) if !damaged.is_empty() => Err(Error::DamagedSource(damaged)),
+        ended => ended.map(drop),
+    }
+}
+
+/// The page in the server's warning about a checksum. The program's own errors quote paths too.
+fn damaged_page(line: &str) -> Option<BadPage> {
+    BadPage::parse(line).filter(|_| !line.starts_with("pg_basebackup:"))
 }
 
 async fn remove_in_background(old: PathBuf) -> Result<(), Error> {

@@ -34,7 +34,8 @@ impl Transfers {
     /// most so many megabytes of its files a second.
     ///
     /// # Errors
-    /// [`Error::Doubt`] if only `pg_basebackup` can copy this writer. After any other error, try again.
+    /// [`Error::Doubt`] if only `pg_basebackup` can copy this writer; [`Error::DamagedSource`]. After any
+    /// other error, try again.
     pub async fn copy(
         &self,
         (writer, megabytes): (&Path, Option<u32>),
@@ -134,7 +135,7 @@ fn fill(worker: &Worker, source: &Source, into: &Path, rate: Option<u64>) -> Res
     target.shape(&plan)?;
     // Only now does it have the layout that shows its file systems.
     let mut target = Directory::open(worker, into)?;
-    let mut fetch = Fetch::new(worker, source, NewWal::new(history, control.redo()));
+    let mut fetch = Fetch::new(worker, source, &control, NewWal::new(history, control.redo()));
     fetch.wal.fetch_histories(timeline.0, source, &mut target)?;
     let local = Local { edited: (into, &own), former: Some(worker.data()) };
     fetch.files(plan.fetch, (&local, rate), &mut target)?;

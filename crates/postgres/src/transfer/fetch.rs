@@ -9,6 +9,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use quorate_core::Lsn;
+use quorate_wal::ControlFile;
 use quorate_wal::limits::SPAN_BYTES;
 use quorate_wal::patch::{Doubt, Listing, Span};
 
@@ -16,6 +17,7 @@ use super::Step;
 use super::edit::{Edit, Target};
 use super::new_wal::NewWal;
 use super::source::{Content, Pending, Request, Source};
+use super::verify::Verifier;
 use super::worker::Worker;
 use crate::base::Error;
 use crate::base::files::open;
@@ -51,6 +53,7 @@ enum Asked {
 pub(super) struct Fetch<'a> {
     worker: &'a Worker,
     source: &'a Source,
+    verifier: Verifier<'a>,
     pub(super) wal: NewWal,
     pub(super) moved: Moved,
     /// Whether WAL that is written during [`Self::files`] goes before them.
@@ -63,9 +66,15 @@ pub(super) struct Fetch<'a> {
 }
 
 impl<'a> Fetch<'a> {
-    pub(super) fn new(worker: &'a Worker, source: &'a Source, wal: NewWal) -> Self {
+    pub(super) fn new(
+        worker: &'a Worker,
+        source: &'a Source,
+        control: &'a ControlFile,
+        wal: NewWal,
+    ) -> Self {
+        let verifier = Verifier::new(source, control, worker.on_damage());
         let (moved, asked, wal_end, files) = Default::default();
-        Self { worker, source, wal, moved, follows_wal: true, asked, wal_end, files }
+        Self { worker, source, verifier, wal, moved, follows_wal: true, asked, wal_end, files }
     }
 
     /// Fetches the WAL up to a flushed position.
@@ -85,7 +94,7 @@ impl<'a> Fetch<'a> {
         }
     }
 
-    /// Fetches these spans. The writer reads at most `rate` bytes of them a second.
+    /// Fetches and verifies these spans. The writer reads at most `rate` bytes of them a second.
     pub(super) fn files(
         &mut self,
         spans: Vec<Span>,
@@ -110,7 +119,7 @@ impl<'a> Fetch<'a> {
             }
         }
         while self.take_answer(target)? {}
-        Ok(())
+        self.verifier.finish()
     }
 
     fn ask_for_wal(&mut self) -> bool {
@@ -157,6 +166,9 @@ impl<'a> Fetch<'a> {
                 for ((request, is_in_place), content) in requests.iter().zip(in_place).zip(contents)
                 {
                     write(request, is_in_place, &content, target)?;
+                    if !self.worker.breaks("verify") {
+                        self.verifier.check(request, &content, target)?;
+                    }
                     self.files.0 += size(&request.span);
                     self.moved.files +=
                         content.parts.iter().map(|(_, it)| it.len() as u64).sum::<u64>();

@@ -72,7 +72,8 @@ fn fill(
     let flushed = source.wait(source.flushed(own.fork))?;
     check_cost(worker, own, flushed.bytes_since(own.fork))?;
     let timeline = history.lineage.timeline;
-    let mut fetch = Fetch::new(worker, source, begin_wal(source, own, history, patch)?);
+    let wal = begin_wal(source, own, history, patch)?;
+    let mut fetch = Fetch::new(worker, source, &own.bookmark, wal);
     fetch.follows_wal = worker.breaks("pages first");
     fetch.wal_up_to(flushed, patch)?;
     fetch.wal.doubt.take().map_or(Ok(()), Err)?;

@@ -10,7 +10,7 @@ use rustix::process::{Gid, Uid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use tokio::sync::{oneshot, watch};
 
-use super::{Transfers, Turn, doubt};
+use super::{OnDamage, Transfers, Turn, doubt};
 use crate::base::{Error, ServerOptions, User};
 
 /// What a patch or a copy does now.
@@ -35,6 +35,10 @@ impl Worker {
 
     pub(super) fn data(&self) -> &Path {
         &self.options().data_dir
+    }
+
+    pub(super) fn on_damage(&self) -> OnDamage {
+        self.transfers.on_damage
     }
 
     /// Reports progress. Fails once the caller was dropped.

@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use quorate_core::Lsn;
-use quorate_postgres::Mode;
+use quorate_core::damage::BadPage;
+use quorate_postgres::{Mode, PageFiles};
 use quorate_wal::ControlFile;
 use quorate_wal::page::{self, RelationFile, Verdict};
 
@@ -21,7 +22,8 @@ async fn each_page_of_a_real_server_is_intact_until_the_server_rejects_it() {
     server.sql("CREATE TABLE t AS SELECT generate_series(1, 5000) AS id").await;
     server.sql("VACUUM FREEZE t").await;
     let written = before..=position().await.unwrap();
-    let table = data.join(server.sql("SELECT pg_relation_filepath('t')").await);
+    let file = server.sql("SELECT pg_relation_filepath('t')").await;
+    let table = data.join(&file);
     server.server.stop(Mode::Fast).await;
     let control = ControlFile::parse(&std::fs::read(data.join(ControlFile::PATH)).unwrap());
     assert!(control.unwrap().has_checksums());
@@ -45,6 +47,43 @@ async fn each_page_of_a_real_server_is_intact_until_the_server_rejects_it() {
         let code = read.err().map(|error| error.code().unwrap().code().to_owned());
         assert_eq!(code.as_deref(), (verdict == damaged).then_some("XX001"), "block {block}");
     }
+
+    let forged = format!("invalid page in block 0 of relation {file}");
+    let raise = format!("DO $$BEGIN RAISE '{forged}' USING ERRCODE = 'XX001'; END$$");
+    server.try_sql(&raise).await.unwrap_err();
+    server.server.log_mark();
+    let suspects = server.server.take_suspect_pages();
+    let at = |block| BadPage { file: file.clone(), block };
+    assert!(suspects.contains(&at(0)), "{suspects:?}");
+    assert_eq!(PageFiles::open(&server.options).unwrap().damaged(&suspects), [1, 2, 4].map(at));
+}
+
+#[tokio::test]
+async fn a_file_is_named_by_its_relation_and_a_block_is_found_in_a_later_file() {
+    let root = directory();
+    let server = node(root.path(), "a").await;
+    server.start().await;
+    server.promote(2).await;
+    server.sql("CREATE DATABASE shop").await;
+    let create = "CREATE TABLE \"`t`\" (id int CONSTRAINT key PRIMARY KEY, body text)";
+    server.sql_in("shop", create).await;
+    let toast = "(SELECT reltoastrelid FROM pg_class WHERE relname = '`t`')";
+    for (relation, fork, expected) in [
+        ("'key'", "", "index public.key in database shop"),
+        (toast, "", "TOAST table of public.\"'t'\" in database shop"),
+        ("'pg_authid'", "_vm", "visibility map of table pg_catalog.pg_authid"),
+    ] {
+        let file = server.sql_in("shop", &format!("SELECT pg_relation_filepath({relation})")).await;
+        assert_eq!(server.admin.relation_of(&(file + fork)).await.unwrap().unwrap(), expected);
+    }
+    assert_eq!(server.admin.relation_of("base/5/99999").await.unwrap(), None);
+
+    // A first page of a relation is a misplaced one at the beginning of its second gigabyte.
+    let data = &server.options.data_dir;
+    std::fs::copy(data.join("base/1/1247"), data.join("base/5/99999.1")).unwrap();
+    let at = |file: &str, block| BadPage { file: file.to_owned(), block };
+    let damaged = PageFiles::open(&server.options).unwrap().damaged(&[at("base/5/99999", 131_072)]);
+    assert_eq!(damaged, [at("base/5/99999.1", 0)]);
 }
 
 /// Counts them in one directory, which must have no damaged page.

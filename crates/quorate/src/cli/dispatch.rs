@@ -45,7 +45,9 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Restart { node, rolling, wait } => {
             operate::restart(global, node, rolling, wait).await
         }
-        Command::Rebuild { node, yes } => operate::rebuild(global, node, yes).await,
+        Command::Rebuild { node, accept_damage, yes } => {
+            operate::rebuild(global, node, accept_damage, yes).await
+        }
         Command::Remove { node, yes, lose_items, wait } => {
             operate::remove(global, node, yes, lose_items, wait).await
         }

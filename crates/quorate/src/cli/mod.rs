@@ -340,6 +340,9 @@ pub enum Command {
     Rebuild {
         /// The node.
         node: NodeId,
+        /// Take the writer's damaged pages too, because no node has a good copy of them.
+        #[arg(long)]
+        accept_damage: bool,
         /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,

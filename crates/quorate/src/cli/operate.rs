@@ -329,14 +329,22 @@ async fn wait_following(global: &Global, node: NodeId, wait: u64) -> Result<()> 
 }
 
 /// `quorate rebuild`.
-pub(crate) async fn rebuild(global: &Global, node: NodeId, yes: bool) -> Result<()> {
+pub(crate) async fn rebuild(
+    global: &Global,
+    node: NodeId,
+    accept_damage: bool,
+    yes: bool,
+) -> Result<()> {
+    let damage =
+        if accept_damage { " The new copy will have the writer's damaged pages." } else { "" };
     let question = format!(
         "{node} will stop, and replace its data directory with a new copy. If both do not fit on its \
-         disk, it deletes the old data first. Meanwhile, the cluster has one standby fewer."
+         disk, it deletes the old data first. Meanwhile, the cluster has one standby fewer.{damage}"
     );
     confirm(&question, yes)?;
     let text = |_| format!("Quorate is rebuilding {node}: see `quorate status --watch`");
-    api_client::print::<Rebuild>(global, RebuildRequest { node: Some(node) }, text).await
+    api_client::print::<Rebuild>(global, RebuildRequest { node: Some(node), accept_damage }, text)
+        .await
 }
 
 /// `quorate remove`.

@@ -267,7 +267,11 @@ async fn carry_out(api: &Api, action: Action) -> Result<(), Problem> {
         .map(drop),
         Action::Pause => operate::set_paused(api, true).await.map(drop),
         Action::Resume => operate::set_paused(api, false).await.map(drop),
-        Action::Rebuild(node) => operate::rebuild_node(api, Some(node)).await.map(drop),
+        Action::Rebuild(node) => {
+            let ask =
+                quorate_api::cluster::RebuildRequest { node: Some(node), accept_damage: false };
+            operate::rebuild_node(api, ask).await.map(drop)
+        }
         Action::Drill(drill) => drills::begin_drill(api, drill).await.map(drop),
         Action::AbortDrill => drills::abort_drill(api, None).await.map(drop),
     }

@@ -301,18 +301,23 @@ async fn restart(api: Api, ask: RestartRequest) -> Reply<Restart> {
 }
 
 async fn rebuild(api: Api, ask: RebuildRequest) -> Reply<Rebuild> {
-    rebuild_node(&api, ask.node).await
+    rebuild_node(&api, ask).await
 }
 
 /// Replaces a standby's data with a new copy. Without a name, rebuilds this node.
 ///
 /// # Errors
 /// The reason why it is impossible.
-pub(crate) async fn rebuild_node(api: &Api, node: Option<NodeId>) -> Reply<Rebuild> {
-    if let Some(reply) = forward::<Rebuild>(api, node, &RebuildRequest { node }).await {
+pub(crate) async fn rebuild_node(api: &Api, ask: RebuildRequest) -> Reply<Rebuild> {
+    if let Some(reply) = forward::<Rebuild>(api, ask.node, &ask).await {
         return reply;
     }
     let status = api.agent.status();
+    let damage = api.node.parts.database.as_ref().map(|database| &database.damage);
+    if let Some(damage) = damage.filter(|it| ask.accept_damage && it.report().stopped.is_some()) {
+        damage.accept(true);
+        return Ok(OnNode { node: status.me });
+    }
     // A lost writer's last report may still say that it writes.
     let serving = writes(&status).is_some_and(|writer| writer != status.me);
     if !serving && !api.agent.following.source_serves(&api.node.parts.consensus.state()) {
@@ -321,10 +326,13 @@ pub(crate) async fn rebuild_node(api: &Api, node: Option<NodeId>) -> Reply<Rebui
              the last one",
         ));
     }
-    if let Some(why) = Box::pin(api.agent.refuses_rebuild()).await {
+    if let Some(why) = Box::pin(api.agent.refuses_rebuild(ask.accept_damage)).await {
         return Err(refused(format!("the rebuild has not begun, because {why}")));
     }
     order(api, Duration::from_secs(30), Order::Rebuild).await?;
+    if let Some(damage) = damage {
+        damage.accept(ask.accept_damage);
+    }
     Ok(OnNode { node: status.me })
 }
 

@@ -362,6 +362,7 @@ impl World {
             anchor_restart_ms: 0,
             copying: None,
             backups: Default::default(),
+            damage: Default::default(),
             drain: Default::default(),
             document: state.document_version(),
             coordinating: agent.leads().then(|| agent.coordinator_reason.clone()),

@@ -47,6 +47,10 @@ const fn counter(name: &'static str, value: &'static str, help: &'static str) ->
 const ALL: RangeInclusive<u32> = 0..=u32::MAX;
 
 const STATISTICS: &str = "pg_stat_database WHERE datid IN (SELECT oid FROM busiest)";
+/// A quiet database can be damaged too. The shared catalogs have a row without a name.
+const CHECKSUMS: &str = "
+pg_stat_database WHERE checksum_failures > 0 OR datid IN (SELECT oid FROM busiest)
+ORDER BY checksum_failures DESC, datid";
 const OLDEST: &str = "pg_database WHERE datallowconn ORDER BY age(datfrozenxid) DESC, oid";
 /// A state without sessions has a series too, so that a dashboard shows 0.
 const SESSIONS: &str = "
@@ -84,6 +88,10 @@ pub(super) const SOURCES: &[Source] = &[
         counter("pg_stat_database_blk_write_time", "blk_write_time",
             "Milliseconds of writes, with track_io_timing"),
         counter("pg_stat_database_active_time_seconds_total", "active_time / 1000", "Time of statements"),
+    ] },
+    Source { versions: ALL, labels: &["datid", "datname"], from: CHECKSUMS, columns: &[
+        counter("pg_stat_database_checksum_failures", "checksum_failures",
+            "Reads of pages with a wrong checksum"),
     ] },
     Source { versions: ALL, labels: &["datname"], from: OLDEST, columns: &[
         gauge("pg_database_wraparound_age_datfrozenxid_seconds", "age(datfrozenxid)",

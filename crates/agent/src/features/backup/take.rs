@@ -23,7 +23,7 @@ use quorate_replication::{RelayOptions, RelaySocket};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    Backups, Failure, Progress, Step, apart, check_own, chosen, copier, damage, lock, own_listing,
+    Backups, Failure, Progress, Step, apart, check_own, chosen, copier, lock, own_listing,
     replaced, store, writable,
 };
 use crate::database::Database;
@@ -120,6 +120,9 @@ async fn run_one(backups: Arc<Backups>, database: Arc<Database>, backup: BackupI
     if taken.is_ok() {
         super::coverage::has_backup(node).await;
     }
+    if taken.as_ref().is_ok_and(|taken| taken.record.parent.is_none()) {
+        *lock(&backups.last_full) = Some(backup);
+    }
     backups.change(|progress| progress.waiting = None);
     backups.change(|progress| match taken {
         Ok(_) => progress.step = Step::Done,
@@ -184,13 +187,8 @@ async fn take(
         on_progress,
     )
     .await;
-    match &copied {
-        Err(quorate_backup::Error::BadPages { pages, .. }) => {
-            damage::update(backups, Some(pages.clone())).await;
-        }
-        // A full backup has checked every page.
-        Ok(_) if parent.is_none() => damage::update(backups, Some(Vec::new())).await,
-        Ok(_) | Err(_) => {}
+    if let Err(quorate_backup::Error::BadPages { pages, .. }) = &copied {
+        database.damage.suspect(pages.clone()).await;
     }
     let copied = copied.map_err(Failure::from)?.encrypted_to(keys);
     let (files, omitted) = Box::pin(super::tables::save(backups, &store, id)).await?;
@@ -346,7 +344,6 @@ pub(super) async fn run(backups: Arc<Backups>) {
     let node = &backups.node;
     let mut memory = Memory::default();
     loop {
-        damage::update(&backups, None).await;
         sleep(BACKUP_LOOK).await;
         let state = node.parts.consensus.state();
         let to = state.document().archive.to.clone();

@@ -16,6 +16,7 @@ use super::login::Login;
 use super::{Following, archive, foreign};
 use crate::database::Database;
 use crate::database::transfers::copied;
+use crate::hooks::CopyFailure;
 use crate::node::wall_millis;
 use crate::wal::compression;
 use crate::wal::feed::{self, Answer};
@@ -72,30 +73,27 @@ pub(crate) async fn clone(
     database: &Database,
     (source, settings): (&Source, &Settings),
     progress: impl FnMut(Step) + Send + 'static,
-) -> Result<(), String> {
-    let (options, explain) = (&*database.options, |e: Error| format!("{e}. {}", e.hint()));
+) -> Result<(), CopyFailure> {
+    let options = &*database.options;
     match source {
-        Source::Cluster(_) => {
-            return database.copy(settings, progress).await.map_err(explain);
-        }
+        Source::Cluster(_) => return Ok(database.copy(settings, progress).await?),
         Source::Server { .. } => {
             let login = Login::of(source)?;
             let host =
                 foreign::best(&login, following.node.parts.consensus.state().system_id).await?.host;
             database.relays.copy.set_target(Some(Arc::new(foreign::Copy { login, host })));
-            database.directory.before_copy().await.map_err(explain)?;
-            clone_foreign(options, settings, &copy_dir(options), copied(progress))
-                .await
-                .map_err(explain)?;
+            database.directory.before_copy().await?;
+            let from = (&*copy_dir(options), database.damage.on_damage());
+            clone_foreign(options, settings, from, copied(progress)).await?;
         }
         Source::Archive(folder) => {
             let progress = copied(progress);
-            database.directory.before_copy().await.map_err(explain)?;
+            database.directory.before_copy().await?;
             let fill = |data| archive::unpack(following, folder, (options, data), progress);
-            clone_by(options, settings, fill).await.map_err(explain)??;
+            clone_by(options, settings, fill).await??;
         }
     }
-    database.directory.after_copy().map_err(explain)
+    Ok(database.directory.after_copy()?)
 }
 
 /// What this node has now.

@@ -38,3 +38,21 @@ fn an_older_release_steps_in_only_for_a_command() {
     cluster.avoid = ["n1", "n2", "n3"].map(node).to_vec();
     assert!(cluster.chosen(None).unwrap_err().contains("failed on every node"));
 }
+
+#[test]
+fn equal_standbys_take_turns_unless_one_runs_an_older_release() {
+    let full_backups = |cluster: &mut Cluster| {
+        let backup = |at| {
+            let chosen = cluster.chosen(None).unwrap();
+            cluster.status(&chosen).backups.last_full = Some(BackupId::at(at));
+            chosen
+        };
+        (1..=4).map(backup).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(full_backups(&mut three()), "n3 n2 n3 n2");
+    let mut mixed = three();
+    mixed.status("n2").format = 25;
+    assert_eq!(full_backups(&mut mixed), "n3 n3 n3 n3");
+    let mut unequal = Cluster::new(&[("n1", Role::Ha), ("n2", Role::Dr), ("n3", Role::Ha)]);
+    assert_eq!(full_backups(&mut unequal), "n2 n2 n2 n2");
+}

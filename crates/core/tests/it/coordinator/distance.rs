@@ -24,7 +24,7 @@ impl Seen {
         seen
     }
 
-    fn view(&mut self) -> ClusterView<'_> {
+    pub(super) fn view(&mut self) -> ClusterView<'_> {
         self.decide();
         let Self { me, now, state, voters, peers, .. } = self;
         ClusterView { me: *me, now: *now, state, voters, peers }
@@ -135,7 +135,8 @@ fn a_failback_needs_unbroken_readiness_and_backs_off() {
 
 #[test]
 fn a_failback_waits_while_it_would_do_harm() {
-    let obstacles: [fn(&mut Seen); 5] = [
+    let obstacles: [fn(&mut Seen); 6] = [
+        |seen| seen.damage("b", 1),
         |seen| seen.state.paused = true,
         |seen| seen.state.drained = [node("b")].into(),
         |seen| seen.status("b").symptoms.slow_flush_ms = Some(1500),

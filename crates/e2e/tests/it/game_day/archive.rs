@@ -227,11 +227,8 @@ fn a_backup_finds_a_damaged_page() -> Result<()> {
         .write_all_at(b"rot", 4000)?;
     day.cluster.command("n1", &["backup"])?;
 
-    let finding = day.sees(&["a wrong checksum on n2", &file])?;
+    let finding = day.sees(&["a wrong checksum on n2", &file, "table public.orders"])?;
     let runbook = day.runbook_of(&finding, "page-damaged")?;
-    let number = file.rsplit('/').next().unwrap_or_default();
-    let table = day.run(&runbook, "SELECT pg_filenode_relation(0, 16384)", &[("16384", number)])?;
-    ensure!(table.0 == "orders", "{}", table.0);
     day.run(&runbook, "quorate backup --full", &[])?;
     day.run(&runbook, "quorate rebuild n3", &[("n3", "n2")])?;
     day.ends_well()?;

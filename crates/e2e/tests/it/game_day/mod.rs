@@ -7,6 +7,7 @@
 mod access;
 mod archive;
 mod clients;
+mod damage;
 mod disks;
 mod hosts;
 mod operator;

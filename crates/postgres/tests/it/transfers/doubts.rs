@@ -12,7 +12,7 @@ use super::host::{Host, memory};
 const ROWS: &str = "SELECT count(*) FROM t";
 
 /// `a` runs these statements after `b` has lost its stream. Then `b` writes, and `a` is stopped.
-async fn diverged(root: &Path, statements: &[&str]) -> (Host, Host) {
+pub(super) async fn diverged(root: &Path, statements: &[&str]) -> (Host, Host) {
     let a = Host::writer(root, "1MB").await;
     a.sql("CREATE TABLE t AS SELECT generate_series(1, 10) i; CREATE INDEX ON t USING spgist (point(i, i))").await;
     let b = Host::standby(root, "b", "16MB", &a).await;

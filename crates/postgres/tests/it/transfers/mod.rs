@@ -2,6 +2,7 @@
 
 mod checks;
 mod copies;
+mod damage;
 mod doubts;
 mod host;
 mod load;

@@ -1,0 +1,93 @@
+//! Keeps a patch or a copy from spreading its source's damaged pages. [`quorate_core::damage`] decides.
+
+use quorate_core::Because;
+use quorate_core::NodeId;
+use quorate_core::damage::{BadPage, Next, Stopped, Waiting};
+use quorate_core::state::Change;
+use quorate_link::clock;
+use quorate_postgres::transfer::OnDamage;
+use quorate_wal::page::RelationFile;
+
+use super::messages::{Handles, Message, Outcome};
+use crate::database::Database;
+use crate::node::Node;
+use crate::shared::limits::DATA_LOOK;
+
+/// Runs a patch or a copy. If that stops at damaged pages, waits until they are intact or may be taken,
+/// and runs it again. A new writer cancels the job, and so ends the wait too.
+pub(super) async fn from_intact_source<F: Future<Output = Outcome>>(
+    handles: &Handles,
+    database: &Database,
+    writer: NodeId,
+    attempt: impl Fn() -> F,
+) -> Outcome {
+    let (mut waiting, mut taken) = (Waiting::default(), Vec::new());
+    database.damage.begin_attempt(OnDamage::Stop);
+    loop {
+        let pages = match Box::pin(attempt()).await {
+            Outcome::SourceDamaged(pages) => pages,
+            Outcome::Done => break,
+            other => return other,
+        };
+        if let Next::Take(why) = wait(handles, database, &mut waiting, (writer, &pages)).await {
+            if let Err(error) = prepare_taking(handles, database, &pages, why).await {
+                let what = "save the pages that damaged ones would replace";
+                return Outcome::Failed { what, why: error.to_string() };
+            }
+            database.damage.begin_attempt(OnDamage::Take);
+            taken = pages;
+        }
+    }
+    database.damage.accept(false);
+    database.damage.suspect(taken).await;
+    Outcome::Done
+}
+
+/// The damaged pages that the writer reports, and at which a copy would stop.
+pub(crate) fn known_on_writer(node: &Node) -> Vec<BadPage> {
+    let writer = node.parts.consensus.state().authority.writer.filter(|it| *it != node.parts.me);
+    let status = writer.and_then(|writer| node.parts.health.status_of(writer));
+    let mut pages = status.map(|it| it.known_damage().wrong_checksums()).unwrap_or_default();
+    pages.retain(|page| RelationFile::parse(&page.file).is_none_or(|file| !file.fork.is_map()));
+    pages
+}
+
+/// Reports the pages until the node goes on. The writer then verifies them, and lists them as its own.
+async fn wait(
+    Handles { node, messages, .. }: &Handles,
+    database: &Database,
+    waiting: &mut Waiting,
+    (writer, pages): (NodeId, &[BadPage]),
+) -> Next {
+    let source = Some(writer).filter(|_| node.parts.consensus.state().lead.leads());
+    let _report = database.damage.report_stop(Stopped::new(source, pages));
+    let (first, count) = (pages.first().map(ToString::to_string), pages.len());
+    tracing::warn!(first, count, "stopped copying, because the source has damaged pages");
+    let _ = messages.send(Message::Progress("stopped at a damaged page".to_owned())).await;
+    waiting.stopped(clock::now());
+    loop {
+        match node.with_view(|view| waiting.decide(view, database.damage.is_accepted())) {
+            Next::Wait => tokio::time::sleep(DATA_LOOK).await,
+            next @ (Next::Retry | Next::Take(_)) => return next,
+        }
+    }
+}
+
+/// Saves this node's own versions, and records the decision.
+async fn prepare_taking(
+    handles: &Handles,
+    database: &Database,
+    pages: &[BadPage],
+    why: &str,
+) -> std::io::Result<()> {
+    let node = std::sync::Arc::clone(&handles.node);
+    let saved = database.damage.save(pages.to_vec()).await?;
+    let saved = saved.map(|dir| format!(". Its own versions are in {}", dir.display()));
+    let (me, saved) = (node.parts.me, saved.unwrap_or_default());
+    let text = format!("{me} takes its source's damaged pages, because {why}{saved}");
+    tracing::warn!("{text}");
+    let because = Because::new("damage", text);
+    let note = Change::Note { kind: "damage-taken".to_owned(), because };
+    tokio::spawn(async move { node.record(note).await });
+    Ok(())
+}

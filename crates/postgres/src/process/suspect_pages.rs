@@ -1,0 +1,99 @@
+//! Finds the pages that PostgreSQL's log calls invalid:
+//!
+//! ```text
+//! … XX001 [70] client backend app@shop psql ERROR:  invalid page in block 3 of relation base/5/16384
+//! ```
+//!
+//! They are only suspects, because any role can raise an error with that SQLSTATE and any text.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+
+use quorate_core::damage::{BadPage, DAMAGED_PAGES_MAX};
+use quorate_wal::page::RelationFile;
+
+/// What the prefix of a line has for `data_corrupted`.
+const MARK: &[u8] = b" XX001";
+/// Most blocks that PostgreSQL reads at once, and names as a range: `MAX_IO_COMBINE_LIMIT`.
+const RANGE_MAX: u32 = 128;
+/// Most numbers beside the path: how many pages, and the first and the last block.
+const NUMBERS_MAX: usize = 3;
+
+/// The pages that the log has named since they were last taken.
+#[derive(Debug, Default)]
+pub(crate) struct SuspectPages(Mutex<BTreeSet<BadPage>>);
+
+impl SuspectPages {
+    /// Searches the next lines of the log.
+    pub(crate) fn search(&self, log: &[u8]) {
+        for pages in log.split(|byte| *byte == b'\n').filter_map(named_pages) {
+            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let room = DAMAGED_PAGES_MAX - all.len();
+            all.extend(pages.into_iter().take(room));
+        }
+    }
+
+    /// Their blocks count in the whole fork.
+    pub(crate) fn take(&self) -> Vec<BadPage> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::take(&mut *all).into_iter().collect()
+    }
+}
+
+/// Translations change the words, the quotes and the order, but keep the path and the numbers. So each
+/// number counts as a block, and so does each block between two close ones.
+fn named_pages(line: &[u8]) -> Option<Vec<BadPage>> {
+    let pid = line.iter().position(|byte| *byte == b'[')?;
+    line[..pid].trim_ascii_end().strip_suffix(MARK)?;
+    let line = String::from_utf8_lossy(line);
+    let (_, message) = line.rsplit_once(":  ")?;
+    let is_of_path = |c: char| c.is_ascii_alphanumeric() || "/_".contains(c);
+    let file = message.split(|c| !is_of_path(c)).find(|it| RelationFile::parse(it).is_some())?;
+    let rest = message.replace(file, " ");
+    let numbers = rest.split(|c: char| !c.is_ascii_digit()).filter_map(|it| it.parse().ok());
+    let numbers: Vec<u32> = numbers.take(NUMBERS_MAX).collect();
+    let ranges = numbers.windows(2).map(|pair| pair[0]..pair[1]);
+    let between = ranges.filter(|range| range.len() <= RANGE_MAX as usize).flatten();
+    let blocks = numbers.iter().copied().chain(between);
+    Some(blocks.map(|block| BadPage { file: file.to_owned(), block }).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found(code: &str, message: &str) -> String {
+        let suspects = SuspectPages::default();
+        let line =
+            format!("2027-01-03 06:49:58.1 UTC {code} [7] client backend u1@d2 a3 {message}\n");
+        suspects.search(line.as_bytes());
+        let pages = suspects.take().into_iter().map(|it| format!("{}#{}", it.file, it.block));
+        pages.collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn a_page_is_found_in_any_language() {
+        for message in [
+            "ERROR:  invalid page in block 31 of relation base/5/16384",
+            "ERROR:  invalid page in block 31 of relation \"base/5/16384\"",
+            "FEHLER:  ungültige Seite in Block 31 von Relation »base/5/16384«",
+            "ERROR:  リレーションbase/5/16384のブロック31のページが不正です",
+        ] {
+            assert_eq!(found("XX001", message), "base/5/16384#31");
+        }
+        let map = "WARNING:  invalid page in block 0 of relation global/7_vm; zeroing out page";
+        assert_eq!(found("XX001", map), "global/7_vm#0");
+    }
+
+    #[test]
+    fn each_block_of_a_range_is_a_suspect() {
+        let range = "ERROR:  2 invalid pages among blocks 500..502 of relation \"global/7\"";
+        assert_eq!(found("XX001", range), "global/7#2 global/7#500 global/7#501 global/7#502");
+    }
+
+    #[test]
+    fn other_errors_and_other_files_name_no_page() {
+        assert_eq!(found("P0001", "ERROR:  XX001 [ block 3 of relation base/5/7"), "");
+        assert_eq!(found("XX001", "ERROR:  invalid page in block 3 of relation /etc/shadow"), "");
+    }
+}

@@ -39,6 +39,13 @@ const STALE: &str = "pgsql_tmp_unlogged.stale";
 /// with higher values in its pages can then loop for ever.
 const UNUSED_COUNTER: Lsn = Lsn(1000);
 
+/// From this version on, other kinds of indexes use that counter too. They only test whether a page's
+/// value has changed during a scan, so they need no order.
+const COUNTER_SHARED_SINCE: u32 = 19;
+
+/// `GIST_PAGE_ID`, with which each page of a GiST index ends.
+const GIST_PAGE_ID: [u8; 2] = 0xFF81_u16.to_ne_bytes();
+
 /// Call this before each start. It links the files if a primary was shut down cleanly.
 ///
 /// # Errors
@@ -52,7 +59,9 @@ pub async fn keep(options: &ServerOptions, control: &ControlData) -> Result<(), 
     if !is_clean {
         return Ok(());
     }
-    if control.unlogged_counter != UNUSED_COUNTER {
+    if control.unlogged_counter != UNUSED_COUNTER
+        && (options.install.major() < COUNTER_SHARED_SINCE || with_files(options, has_gist).await?)
+    {
         tracing::warn!("the unlogged tables will be empty, because one has used a GiST index");
         return Ok(());
     }
@@ -142,6 +151,20 @@ async fn wal_end(options: &ServerOptions, control: &ControlData) -> Result<Strin
     let end = log_end(options, control).await?;
     let unknown = Error::Unreadable { what: "the end of the WAL", value: "not found".to_owned() };
     end.map(|(timeline, lsn)| format!("{timeline} {lsn}")).ok_or(unknown)
+}
+
+/// Whether an unlogged relation is a GiST index. Its init fork then has an empty root page.
+fn has_gist(options: &ServerOptions) -> Result<bool, Error> {
+    for database in databases(options)? {
+        let dir = options.data_dir.join(database);
+        for name in names(&dir)?.iter().filter(|name| name.ends_with("_init")) {
+            let path = dir.join(name);
+            if read(&path).map_err(Error::io("read", &path))?.ends_with(&GIST_PAGE_ID) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the directories that have links now. After a failure, none has.

@@ -53,10 +53,11 @@ WITH version (major) AS (
     FROM relations r JOIN pg_attribute ON attrelid = r.oid LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
     WHERE attnum > 0 AND NOT attisdropped AND relkind <> 'S'
     UNION ALL
-    -- An invalid index has an effect only if it rejects duplicates.
+    -- An invalid index has an effect only if it rejects duplicates. Version 19 does not name GiST's inet_ops, its default.
     SELECT CASE WHEN indisunique THEN 'unique index' ELSE 'index' END, quote_ident(i.relname), name, NULL, NULL,
         jsonb_build_object('validity', CASE WHEN indisvalid THEN 'valid' ELSE 'invalid' END,
-            'definition', substring(pg_get_indexdef(indexrelid, 0, true) FROM ' USING (.*?)(?: WITH \([^()]*\))?(?: WHERE .*)?$'),
+            'definition', substring(regexp_replace(pg_get_indexdef(indexrelid, 0, true), ' inet_ops\M', '', 'g')
+                FROM ' USING (.*?)(?: WITH \([^()]*\))?(?: WHERE .*)?$'),
             'predicate', pg_get_expr(indpred, indrelid, true))
     FROM relations r JOIN pg_index ON indrelid = r.oid JOIN pg_class i ON i.oid = indexrelid
     WHERE (indisvalid OR indisunique AND indisready)
@@ -64,7 +65,7 @@ WITH version (major) AS (
     UNION ALL
     -- Each version names a foreign key's copies on partitions in its own way.
     SELECT CASE contype WHEN 'f' THEN 'foreign key' ELSE 'constraint' END, quote_ident(conname), name, NULL, NULL,
-        jsonb_build_object('definition', regexp_replace(pg_get_constraintdef(c.oid, true), ' NOT VALID$| WITH \([^()]*\)', '', 'g'),
+        jsonb_build_object('definition', regexp_replace(pg_get_constraintdef(c.oid, true), ' NOT VALID$| WITH \([^()]*\)| inet_ops\M', '', 'g'),
             'validity', CASE WHEN convalidated AND (contype = 'f' OR NOT EXISTS (
                 SELECT FROM pg_index WHERE indexrelid = conindid AND NOT indisvalid)) THEN 'valid' ELSE 'invalid' END)
     FROM relations r JOIN pg_constraint c ON conrelid = r.oid

@@ -30,9 +30,10 @@ const FILE_MAX: Duration = Duration::from_secs(900);
 /// Lines of `psql` that wait to be read.
 const LINES_MAX: usize = 1024;
 
-/// The lines that `psql` prints before and after a statement that it is about to send.
-const OPENING: &str = "***(Single step mode: verify command)";
-const CLOSING: &str = "***(press return to proceed";
+/// Parts of the lines that `psql` prints before and after a statement that it is about to send. Newer
+/// versions begin them with a slash.
+const OPENING: &str = "**(Single step mode: verify command)";
+const CLOSING: &str = "**(press return to proceed";
 
 /// The tests in a source tree in which `cargo xtask regress` has built `regress.so`.
 #[derive(Debug)]
@@ -157,7 +158,7 @@ impl Suite {
                 }
             };
             left = left.saturating_sub(asked.elapsed());
-            if let Some(text) = next.take_if(|_| line.starts_with(CLOSING)) {
+            if let Some(text) = next.take_if(|_| line.contains(CLOSING)) {
                 let text = text.join("\n");
                 let runs = before(&run.statements, &text)?;
                 psql.answer(if runs { "\n" } else { "x\n" })?;

@@ -1,6 +1,7 @@
 //! Rejected joins, and nodes that leave the cluster.
 
 use anyhow::{Context, Result, ensure};
+use quorate_core::Lsn;
 use quorate_e2e::workload::{TABLE, sql_through};
 use quorate_e2e::{Cluster, Scenario, check, limits, local};
 
@@ -106,7 +107,8 @@ fn the_last_of_three_starts_a_new_epoch() -> Result<()> {
     let running = format!("{:#}", running.err().context("recovered while running")?);
     ensure!(running.contains("stop Quorate first"), "{running}");
     let received = "SELECT pg_catalog.pg_last_wal_receive_lsn()";
-    let end = local::one(&cluster.node(survivor)?.socket_dir(), received)?;
+    // Version 19 pads a position with zeros.
+    let end: Lsn = local::one(&cluster.node(survivor)?.socket_dir(), received)?.parse()?;
     cluster.kill_quorate(survivor)?;
     let answer = cluster.command(survivor, &["recover", "--force-new-epoch", "--yes"])?;
     scenario.step(format!("{survivor} starts over: {answer}"));

@@ -207,7 +207,8 @@ fn the_check_lists_all_that_version_19_rejects() -> Result<()> {
             "CREATE EXTENSION btree_gist; CREATE TABLE hosts (at inet, about text);
              CREATE INDEX by_address ON hosts USING gist (at)",
             "rejects index public.by_address",
-            "DROP INDEX by_address; CREATE INDEX ON hosts USING gist (at inet_ops)",
+            "DROP INDEX by_address; CREATE INDEX ON hosts USING gist (at inet_ops);
+             ALTER TABLE hosts ADD EXCLUDE USING gist (at inet_ops WITH &&)",
         ),
     ];
     let mut db = session(&cluster, "n1", "postgres")?;
@@ -223,6 +224,10 @@ fn the_check_lists_all_that_version_19_rejects() -> Result<()> {
     }
     cluster.apply("n1", settings)?;
     cluster.command_until_done("n1", &["restart", "--rolling"])?;
+    cluster.wait_until(limits::RECOVER, "the writer has the setting", || {
+        let mut db = session(&cluster, "n1", "postgres").ok()?;
+        (db.value("SHOW max_locks_per_transaction").ok()? == "100").then_some(())
+    })?;
     let notes = upgrade(&cluster, &["prepare", "19", "--check"])?.to_string();
     for note in ["max_locks_per_transaction: raise it to 200", "rebuild index public.by_words"] {
         ensure!(notes.contains(note), "{notes}");

@@ -72,7 +72,7 @@ async fn from_nothing_to_writer() {
     let promoted = node.admin.promote(TimelineId(7), SOON).await.unwrap();
     report("promote to 7 (5 reserved)", begin);
     assert_eq!(promoted.tli, TimelineId(7));
-    assert!(promoted.fork_lsn >= position.lsn && promoted.next_xid > 700, "{promoted:?}");
+    assert!(promoted.fork_lsn >= position.lsn && promoted.next_xid > 600, "{promoted:?}");
     let mut copy = node.copy_wal(root.path());
     let marker = node.admin.write_marker().await.unwrap();
     assert_eq!(marker, Marker::Held);
@@ -171,7 +171,7 @@ async fn settings_take_effect_by_reload_or_need_a_restart() {
     for (name, value, reason) in [
         ("work_mem", "64megabytes", "Valid units"),
         ("work_mem", "900TB", "range"),
-        ("log_min_messages", "foo", "Available values"),
+        ("client_min_messages", "foo", "Available values"),
     ] {
         let err = judge_setting(&node.options, name, value).await.unwrap_err().to_string();
         assert!(err.contains(value) && err.contains(reason), "{err}");

@@ -58,6 +58,8 @@ CREATE TABLE orders (id int PRIMARY KEY, customer int, note text) WITH (autovacu
 INSERT INTO orders
 SELECT id, CASE WHEN id <= 5 THEN 999 ELSE id % 20 END, repeat('x', 100)
 FROM generate_series(1, 20000) id;
+-- From version 19 on, the first query of a newly filled page would also read the visibility map.
+CLUSTER orders USING orders_pkey;
 CREATE INDEX ON orders (customer);
 ANALYZE orders;
 

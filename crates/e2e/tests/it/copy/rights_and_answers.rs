@@ -82,7 +82,9 @@ fn indexes_follow_the_rows_and_no_truncate_stops_the_stream() -> Result<()> {
     // As in PostgreSQL 19, for the subscription of the way back.
     let rename =
         "ALTER VIEW pg_stat_subscription_stats RENAME sync_error_count TO sync_table_error_count";
-    old.sql(&["\\connect shop", "SET allow_system_table_mods = on", rename])?;
+    if old.sql(&[crate::major_version::MAJOR])?.as_str() < "19" {
+        old.sql(&["\\connect shop", "SET allow_system_table_mods = on", rename])?;
+    }
     let said = cluster.says("n1", &["copy", "start", "--from", &conninfo(&old, "postgres")])?;
     ensure!(said.contains("rejects TRUNCATE of public.batches"), "{said}");
     let mut here = session(&cluster, "n1", "shop")?;

@@ -171,7 +171,8 @@ fn a_simple_upgrade_keeps_all_data_and_the_archive() -> Result<()> {
     cluster.command_until_done("n1", &["backup"])?;
     let into = cluster.dir().join("never").display().to_string();
     cluster.refuses("n1", &["restore", "--into", &into, "--to", &before], &["earlier folder"])?;
-    let earlier = ["--archive", folder.to_str().context("no text")?, "--to", &before];
+    let (folder, old_bin) = (folder.display().to_string(), needs::pg_old()?.display().to_string());
+    let earlier = ["--archive", &folder, "--to", &before, "--postgres-bin", &old_bin];
     for (name, args, wanted) in
         [("old", &earlier[..], format!("{old} 9")), ("new", &[], format!("{} 4", new_major()?))]
     {

@@ -35,7 +35,9 @@ fn nothing_that_a_stream_lacks_is_lost_in_a_switch() -> Result<()> {
     run(
         "CREATE TABLE t (n int, f regproc, x xid8); INSERT INTO t VALUES (1); SELECT lo_create(7)",
     )?;
-    run(REPORT_AND_LINES)?;
+    // From version 17 on, such a view cannot even be created.
+    let from = if old.as_str() < "17" { "FROM t" } else { "FROM public.t" };
+    run(&REPORT_AND_LINES.replace("FROM t", from))?;
     let mut all =
         vec!["slot other", "t.f has the type regproc", "t.x has the type xid8", "large objects"];
     all.extend((old.as_str() < "17" || new_major()? > "18").then_some(setting.as_str()));

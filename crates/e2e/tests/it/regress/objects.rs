@@ -192,10 +192,18 @@ fn removal(line: &str) -> Option<String> {
         let column = between("column ", " ")?;
         let (table, column) = column.rsplit_once('.')?;
         Some(format!("ALTER TABLE {table} DROP COLUMN {column} CASCADE"))
+    } else if line.contains(" has the name ") {
+        Some(format!("DROP TABLE {} CASCADE", between(" of ", " ")?))
     } else if line.contains(" without its schema") {
         Some(format!("DROP FUNCTION {} CASCADE", between("function ", " names ")?))
     } else if let Some(name) = between(" VALIDATE CONSTRAINT ", ",") {
-        Some(format!("ALTER TABLE {} DROP CONSTRAINT {name}", between("ALTER TABLE ", " ")?))
+        let table = between("ALTER TABLE ", " ")?;
+        // A partition cannot drop a NOT NULL constraint that it has inherited.
+        let left = format!(
+            "pg_constraint WHERE (conrelid::regclass::text, conname, contype) = ('{table}', '{name}', 'n')"
+        );
+        let drop_table = for_each("DROP TABLE %s", "conrelid::regclass", left);
+        Some(format!("ALTER TABLE {table} DROP CONSTRAINT {name};\n{drop_table}"))
     } else {
         let table = between("table ", " ")?;
         Some(format!("DROP TABLE {} CASCADE", table.trim_end_matches([',', ':'])))

@@ -25,6 +25,9 @@ use crate::limits::{
 use crate::subscription::Subscription;
 use crate::table::{Column, each, json};
 
+/// Matches the zeros with which version 19 pads a `pg_lsn`, as in `0/017A5500`.
+const PADDING: &str = r"(?<=[0-9A-F]/)(?=[0-9A-F]{8}\M)0{1,7}";
+
 /// The values of a key as text. A table without a key has the row's hash instead.
 type Key = Vec<String>;
 
@@ -242,12 +245,16 @@ pub(crate) fn row_text(table: &Table) -> String {
 
 /// A row's hash.
 pub(crate) fn hash(table: &Table) -> String {
-    hash_of(&row_text(table))
+    hash_of(table, &row_text(table))
 }
 
-/// Hash partitions rely on this function, so all versions agree on it.
-pub(crate) fn hash_of(text: &str) -> String {
-    format!("hashtextextended({text} COLLATE \"C\", 0)")
+/// The hash of a row's text. Hash partitions rely on this function, so all versions agree on it.
+pub(crate) fn hash_of(table: &Table, text: &str) -> String {
+    let text = format!("{text} COLLATE \"C\"");
+    if table.has_positions {
+        return format!("hashtextextended(regexp_replace({text}, '{PADDING}', '', 'g'), 0)");
+    }
+    format!("hashtextextended({text}, 0)")
 }
 
 /// A value as its type prints it. A cast could run a function of the type's owner.

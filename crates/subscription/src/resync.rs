@@ -59,7 +59,7 @@ async fn correct(source: &Session, target: &Session, table: &Table) -> Result<u6
     twins.source.pipe(&read, target, "COPY pg_temp.right_rows FROM STDIN").await?;
     let rows = table.rows(&twins.target);
     let hash = hash(table);
-    let right_hash = hash_of("body");
+    let right_hash = hash_of(table, "body");
     // A table without a key can have equal rows, so their number counts.
     let find = format!(
         "INSERT INTO pg_temp.wrong_hashes SELECT hash, count(*) FROM (

@@ -21,6 +21,14 @@ const DESCRIBE: &str = "
             ELSE coalesce('USING INDEX ' || (SELECT quote_ident(relname) FROM pg_class WHERE oid = i.indexrelid), 'NOTHING') END,
         'has_identity', relreplident = 'f' OR relreplident <> 'n' AND i.indexrelid IS NOT NULL AND filter IS NULL,
         'is_of_extension', EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e')),
+        'has_positions', c.reltype IN (
+            WITH RECURSIVE parts (part, whole) AS (
+                SELECT typelem, oid FROM pg_type UNION ALL SELECT typbasetype, oid FROM pg_type
+                UNION ALL SELECT atttypid, reltype FROM pg_attribute JOIN pg_class ON oid = attrelid WHERE reltype <> 0
+                UNION ALL SELECT rngsubtype, rngtypid FROM pg_range
+                UNION ALL SELECT rngtypid, (to_jsonb(r) ->> 'rngmultitypid')::oid FROM pg_range r WHERE to_jsonb(r) ? 'rngmultitypid'
+            ), holders (id) AS (SELECT 'pg_lsn'::regtype::oid UNION SELECT whole FROM holders JOIN parts ON part = id)
+            TABLE holders),
         'columns', ARRAY(SELECT json_build_object('name', quote_ident(attname), 'type_name', format_type(atttypid, atttypmod),
                 'is_key', coalesce(attnum = ANY (i.indkey[:i.indnkeyatts - 1]), false), 'is_generated', attgenerated <> '')
             FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum))
@@ -42,6 +50,8 @@ pub struct Table {
     pub identity: String,
     /// Whether PostgreSQL would still allow updates if the table were published as it is.
     pub has_identity: bool,
+    /// Whether its rows can hold a `pg_lsn`, also within another type.
+    pub has_positions: bool,
     pub columns: Vec<Column>,
 }
 

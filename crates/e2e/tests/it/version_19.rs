@@ -177,6 +177,26 @@ fn a_copy_needs_no_restart_of_its_source() -> Result<()> {
 
 #[test]
 #[ignore = "long, pg19, pg-old"]
+fn positions_are_equal_although_version_19_pads_them() -> Result<()> {
+    let cluster = running(&needs::pg_old()?, 1).start()?;
+    use_new_programs(&cluster, &needs::pg19()?)?;
+    let mut db = session(&cluster, "n1", "postgres")?;
+    db.simple(
+        "CREATE TABLE plain (at pg_lsn PRIMARY KEY DEFAULT '0/10' CHECK (at <> '1/1'));
+         INSERT INTO plain VALUES ('0/0'), ('A/17A5500'), ('1/FFFFFFFF');
+         CREATE DOMAIN place AS pg_lsn; CREATE TYPE mark AS (name text, at place);
+         CREATE TABLE nested (id int PRIMARY KEY, marks mark[]);
+         INSERT INTO nested VALUES (1, ARRAY[('a', '0/10')::mark])",
+    )?
+    .ok()?;
+    upgrade(&cluster, &["prepare", "19"])?;
+    upgrade(&cluster, &["switch"])?;
+    ensure!(db.value("SELECT marks[1].at FROM nested")? == "0/00000010");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long, pg19, pg-old"]
 fn the_check_lists_all_that_version_19_rejects() -> Result<()> {
     let cluster = running(&needs::pg_old()?, 1).start()?;
     use_new_programs(&cluster, &needs::pg19()?)?;

@@ -2,7 +2,7 @@
 //!
 //! PostgreSQL does not print what it has read. A restore moves an array's cast to its elements, and
 //! gives constants a type and a name. Version 16 no longer names a column's table where that is clear,
-//! and spells out a default of `XMLSERIALIZE`.
+//! and spells out a default of `XMLSERIALIZE`. Version 19 pads a `pg_lsn` with zeros.
 
 /// Whether two texts differ only as a restore or another version makes them differ.
 pub(super) fn mean_the_same(a: &str, b: &str, is_same_version: bool) -> bool {
@@ -55,6 +55,10 @@ fn essence(text: &str) -> Vec<&str> {
         rest = match (token, after) {
             ("::", _) if is_in_array || is_after_array => &after[type_length(after)..],
             ("::", ["text" | "unknown", more @ ..]) if is_constant(previous) => more,
+            (_, ["::", "pg_lsn", ..]) if token.starts_with('\'') => {
+                kept.extend(token.split('/').map(|half| half.trim_start_matches('0')));
+                after
+            }
             ("NO", ["INDENT", more @ ..]) => more,
             // A view's columns are compared by themselves.
             ("AS", [name, more @ ..]) if is_name(name) => more,

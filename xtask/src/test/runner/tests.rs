@@ -81,6 +81,17 @@ fn a_run_on_18_supplies_18() {
 }
 
 #[test]
+#[ignore = "long, pg18, pg19"]
+fn a_run_on_19_upgrades_from_18_to_19() {
+    let mut supplies = Supplies::new(Run { postgres: Some(19), ..Run::default() });
+    for (word, end) in [("pg-old", "18/bin"), ("pg18", "19/bin"), ("pg19", "19/bin")] {
+        let (_, bin) = supplies.get(&Need::of_word(word)).unwrap().remove(0);
+        assert!(bin.ends_with(end), "{word}: {bin}");
+        assert!(crate::setup::quiet(&[&format!("{bin}/postgres"), "--version"]), "{bin}");
+    }
+}
+
+#[test]
 fn a_run_on_18_runs_the_tests_that_need_18() {
     let mut trial = Trial::new(Run { postgres: Some(18), ..Run::default() });
     trial.runner.supplies.assume("pg18", Ok(vec![("QUORATE_E2E_POSTGRES_NEW", "/18/bin".into())]));

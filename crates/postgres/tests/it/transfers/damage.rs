@@ -70,6 +70,17 @@ async fn a_copy_stops_at_damaged_pages_and_keeps_the_old_data() {
 }
 
 #[tokio::test]
+#[ignore = "long"]
+async fn without_the_verification_a_copy_replaces_a_good_page() {
+    let root = memory();
+    let (a, mut b) = pair(root.path(), false).await;
+    let page = damage(&a, "", 3).await;
+    b.transfers.sabotage = Arc::new(|what| what == "verify");
+    b.transfers.copy((&a.options.run_dir, None), &settings("16MB"), drop).await.unwrap();
+    assert_eq!(verdict(&b, &page), Verdict::Damaged);
+}
+
+#[tokio::test]
 async fn a_page_that_was_read_during_a_write_is_read_again() {
     let root = memory();
     let (a, mut b) = pair(root.path(), false).await;

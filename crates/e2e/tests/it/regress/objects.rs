@@ -13,11 +13,13 @@ use quorate_e2e::regress::{Suite, Tally, Target};
 const CHECKS_MAX: usize = 12;
 
 /// For each table and filled view, a query for the hash of its rows. For each sequence, one for its value.
+/// A `pg_lsn` counts as a number, because version 19 prints it with leading zeros.
 const CONTENTS: &str = "
     SELECT format('SELECT %L, %s FROM ONLY %s', 'rows of ' || replace(c.oid::regclass::text, '\"', ''), CASE relkind
         WHEN 'S' THEN '(last_value, is_called)'
         ELSE format('(count(*), sum(hashtextextended(ROW(%s)::text COLLATE \"C\", 0)))',
-            (SELECT string_agg(format('\"%s\"', replace(attname, '\"', '\"\"')), ', ' ORDER BY attname) FROM pg_attribute
+            (SELECT string_agg(format('\"%s\"%s', replace(attname, '\"', '\"\"'),
+                CASE atttypid WHEN 'pg_lsn'::regtype THEN ' - ''0/0''::pg_lsn' END), ', ' ORDER BY attname) FROM pg_attribute
              WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped)) END, c.oid::regclass)
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
     WHERE relkind IN ('r', 'm', 'S') AND relispopulated AND nspname !~ '^(pg_|information_schema$|quorate)' \\gexec";

@@ -30,6 +30,9 @@ fn a_failover_needs_no_restart_and_loses_nothing() -> Result<()> {
     flows(&cluster, &workload)?;
     ensure!(session(&cluster, &new, "postgres")?.value(MAJOR)? == "19");
     ensure!(before.contains(&started(&new)?), "{new} has restarted for its promotion");
+    // A default that Quorate takes for too low would restart the winner of each switchover.
+    let log = cluster.node(&new)?.log();
+    ensure!(!log.contains("keeps a setting at the writer's higher value"), "{log}");
     settle(&scenario, &cluster, workload)
 }
 

@@ -34,6 +34,9 @@ HARMLESS = {
         "/api/upgrade/hosts",
         "/api/tables/default", "/api/ca/rotate",
         "/api/clients/terminate", "/api/clients/local/terminate",
+        "/api/scrub", "/api/scrub/cancel", "/api/scrub/files", "/api/scrub/ranges",
+        "/api/scrub/settle", "/api/scrub/pages", "/api/scrub/damage", "/api/repair",
+        "/api/repair/plan", "/api/repair/pages",
     ],
     "do nothing without an archive": [
         "/api/backups", "/api/backups/flush", "/api/backups/point", "/api/backups/expire",
@@ -64,7 +67,7 @@ HARMLESS = {
     ],
     "do nothing unless a drill is running": [
         "/api/drill/abort", "/api/drill/fault", "/api/drill/heal", "/api/drill/stage",
-        "/api/drill/clear",
+        "/api/drill/clear", "/api/drill/scrub", "/api/drill/repair",
     ],
 }
 # Harmless routes that a standby's node forwards to another node.

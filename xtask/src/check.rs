@@ -28,13 +28,17 @@ const IMPURE: [&str; 9] = [
 /// Most lines of a source file, without its unit tests and comments.
 const LINES_MAX: usize = 520;
 /// Libraries and crates that only certain crates may use. Features stand above the agent, side by side.
-const OWNERS: [(&str, &[&str]); 12] = [
+const OWNERS: [(&str, &[&str]); 13] = [
     ("fjall", &["tables"]),
     ("openraft", &["consensus"]),
     ("redb", &["consensus"]),
     ("rcgen", &["link"]),
-    ("quorate-agent", &["copy", "quorate", "server", "shards", "streams", "upgrade", "watch"]),
+    (
+        "quorate-agent",
+        &["copy", "quorate", "scrub", "server", "shards", "streams", "upgrade", "watch"],
+    ),
     ("quorate-copy", &["server"]),
+    ("quorate-scrub", &["server"]),
     ("quorate-server", &["quorate"]),
     ("quorate-shards", &["server"]),
     ("quorate-streams", &["server", "upgrade"]),

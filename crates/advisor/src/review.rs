@@ -10,6 +10,7 @@ mod hosts;
 mod overlap;
 mod read_level;
 mod region;
+mod scrub;
 mod sizing;
 mod unlogged;
 
@@ -67,6 +68,7 @@ pub fn review(facts: &Facts<'_>) -> Vec<Item> {
     let mut items = Vec::new();
     authority::add(facts, &mut items);
     copies(facts, &mut items);
+    scrub::add(facts, &mut items);
     drills::add(facts, &mut items);
     let title = "the writer passes the validation queries";
     items.add("validation", title, validated(facts));

@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_core::node::Data;
@@ -33,6 +33,7 @@ mod answers;
 mod damage;
 pub(crate) mod deleted_data;
 mod directory;
+pub mod page_repair;
 mod probes;
 mod recovery_progress;
 pub mod rehearsal;
@@ -73,6 +74,9 @@ pub struct Database {
     /// The patches and copies of that directory.
     pub transfers: Transfers,
     bookmarked_wal: AtomicU64,
+    next_repair: page_repair::NextRepair,
+    /// Whether the server has started after a crash, a patch or a copy, which calls for a scrub.
+    has_returned: AtomicBool,
     /// The outcomes of its node's background tasks.
     pub background: Arc<Background>,
     /// Its settings.
@@ -163,6 +167,8 @@ impl Database {
             damage: DamagedPages::open(Arc::clone(&options), node_dir),
             transfers: Transfers::new(Arc::clone(&options)),
             bookmarked_wal: AtomicU64::new(0),
+            next_repair: page_repair::NextRepair::default(),
+            has_returned: AtomicBool::new(false),
             config: Config::new(&options, &server, cluster.clone(), host, &background),
             background,
             wal: WalFiles::new(Arc::clone(&options), cluster.clone()),
@@ -260,6 +266,9 @@ impl Database {
     pub async fn start(&self, settings: &Settings) -> Result<(), Error> {
         let control = quorate_postgres::read_control_data(&self.options).await?;
         self.directory.refuse_foreign(&control)?;
+        self.repair_pages().await;
+        let has_returned = !control.is_clean() || self.directory.is_incomplete();
+        self.has_returned.fetch_or(has_returned, Ordering::Relaxed);
         self.wal.note_segment_bytes(control.segment_bytes);
         let settings = self.config.at_least_the_writers(settings, &control);
         let retired = self.retired.lock().await;

@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_core::drill::{Drill, Record, Running};
+use quorate_core::scrub::Tally;
 use quorate_core::state::Event;
 use quorate_core::{Lsn, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::endpoint::{BETWEEN_NODES, endpoints};
+use crate::scrub::{RepairRequest, Repaired};
 use crate::{Empty, Tag, node_name};
 
 /// Default of the longest time to restore everything.
@@ -43,6 +45,10 @@ endpoints! {
         example {"number": 1, "verifier": "SCRAM-SHA-256$4096:c2FsdA==$YQ==:Yg==", "seconds": 600};
     /// Remove a drill's role and schema from this node's server.
     ClearDrill: Post "/api/drill/clear", () => Empty;
+    /// Scrub the table of the drill `bad-page`. This node must be the writer.
+    ScrubDrillTable: Post "/api/drill/scrub", () => Tally;
+    /// Repair a standby during the drill `bad-page`. This node must be the writer.
+    RepairDrillTable: Post "/api/drill/repair", RepairRequest => Repaired, example {"node": "n2"};
     /// Commit a change of Quorate's own row on this node, the writer.
     CommitCanary: Post "/api/drill/canary", () => Canary;
 }
@@ -194,6 +200,8 @@ pub enum Fault {
     OpenSlot,
     /// The writer's region exchanges nothing with the other regions.
     CutRegion,
+    /// The standby overwrites one page of the drill's own table with zeros.
+    ZeroPage,
 }
 
 /// A drill's progress, as reported by the conducting node.

@@ -25,6 +25,7 @@ pub mod openapi;
 pub mod queries;
 pub mod regions;
 pub mod review;
+pub mod scrub;
 pub mod shards;
 pub mod slots;
 pub mod status;

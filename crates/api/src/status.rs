@@ -17,6 +17,7 @@ use quorate_core::lag::{Cause, Percentiles};
 use quorate_core::limits::WORD_FRESH;
 use quorate_core::region::RegionSummary;
 use quorate_core::role::Role;
+use quorate_core::scrub::Scrubs;
 use quorate_core::state::{Node, Stance, WallMillis};
 use quorate_core::status::{Lag, NodeStatus};
 use quorate_core::{Because, NodeId, Term};
@@ -78,6 +79,9 @@ pub struct ClusterStatus {
     /// The restorable time range. `None`: the cluster has no archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<Standing>,
+    /// When the nodes last compared their pages, and their repairs.
+    #[serde(default, skip_serializing_if = "Scrubs::is_unused")]
+    pub scrubs: Scrubs,
     /// The region's state. `None`: the cluster is no region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<RegionSummary>,

@@ -22,6 +22,7 @@ use crate::NodeId;
 use crate::alert::Rule;
 use crate::document::Document;
 use crate::drill::Drill;
+use crate::scrub::SCRUB_FORMAT;
 use crate::slots::GapCause;
 use crate::state::{Change, LeadChange, Source, State};
 use crate::status::NodeStatus;
@@ -30,7 +31,7 @@ use crate::tables::TablesChange;
 use crate::upgrade::Upgrade;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 26;
+pub const FORMAT: u32 = 27;
 
 /// The first format that has the mode `direct`, and records choices in `gateway.chosen`.
 pub const CHOICES_FORMAT: u32 = 26;
@@ -438,6 +439,20 @@ pub const FEATURES: &[Feature] = &[
         name: "`gateway.chosen`",
         is_used: |change| documents(change).iter().any(|d| !d.gateway.chosen.is_empty()),
     },
+    Feature {
+        format: SCRUB_FORMAT,
+        name: "scrubs and repairs of pages",
+        is_used: |change| match change {
+            Change::Scrub { .. } => true,
+            Change::Adopt { state } if !state.scrubs.is_unused() => true,
+            change => documents(change).iter().any(|d| d.defaults.scrub || !d.scrub.is_default()),
+        },
+    },
+    Feature {
+        format: SCRUB_FORMAT,
+        name: "the drill `bad-page`",
+        is_used: |change| drills(change).contains(&Drill::BadPage),
+    },
 ];
 
 /// The alert rules that a change names.
@@ -533,6 +548,7 @@ pub fn in_use(state: &State) -> u32 {
     let least = if state.ca_rotation.is_unused() { least } else { CA_ROTATION_FORMAT };
     let least = if state.drained.is_empty() { least } else { DRAIN_FORMAT };
     let least = if state.baseline.is_unused() { least } else { crate::fitness::FITNESS_FORMAT };
+    let least = if state.scrubs.is_unused() { least } else { SCRUB_FORMAT };
     needed(&change, FEATURES).map_or(1, |feature| feature.format).max(least)
 }
 

@@ -34,8 +34,25 @@ pub enum Flaw {
     Checksum,
     /// PostgreSQL accepts it, but it lacks changes that another node's page has.
     Outdated,
-    /// Its file is too short, or is gone.
+    /// It has only zeros, or its file is too short or gone.
     Missing,
+    /// The disk fails to read it.
+    Unreadable,
+}
+
+impl Flaw {
+    /// All flaws.
+    pub const ALL: [Self; 4] = [Self::Checksum, Self::Outdated, Self::Missing, Self::Unreadable];
+
+    /// What there is in such a page.
+    pub fn words(self) -> &'static str {
+        match self {
+            Self::Checksum => "a wrong checksum",
+            Self::Outdated => "outdated content",
+            Self::Missing => "no content",
+            Self::Unreadable => "a read error",
+        }
+    }
 }
 
 /// An entry in a node's list of damaged pages.
@@ -189,10 +206,12 @@ impl Waiting {
         let writer = view.state.authority.writer.and_then(|writer| view.status(writer));
         let count = writer.map_or(0, |status| status.known_damage().count);
         self.reported = self.reported.max(count);
-        let pause = RETRY_MIN * (1 << self.attempts.saturating_sub(1).min(DOUBLINGS_MAX));
+        // A source that reports nothing may be an older release, or another cluster's writer. One that
+        // still reports damage may mean other pages.
+        let doublings = if count == 0 { self.attempts.saturating_sub(1) } else { DOUBLINGS_MAX };
+        let pause = RETRY_MIN * (1 << doublings.min(DOUBLINGS_MAX));
         let is_due = self.since.is_none_or(|since| view.now.since(since) >= pause);
-        // A source that reports nothing may be an older release, or another cluster's writer.
-        match count < self.reported || count == 0 && is_due {
+        match count < self.reported || is_due {
             true => Next::Retry,
             false => Next::Wait,
         }

@@ -45,6 +45,10 @@ pub struct Defaults {
     /// `overlap_flush`, unless the document sets that. Changes live.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub overlap_flush: bool,
+    /// Whether the cluster scrubs each week and repairs by itself, unless `scrub` sets that. Changes
+    /// live.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub scrub: bool,
 }
 
 impl Defaults {
@@ -65,6 +69,7 @@ impl Defaults {
         Self {
             replay_budget_ms: Some(crate::replay::BUDGET_MS),
             overlap_flush: true,
+            scrub: true,
             ..Self::default()
         }
     }

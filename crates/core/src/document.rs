@@ -17,6 +17,7 @@ use crate::limits::BACKUP_RATE_MB_MAX;
 use crate::region::{self, RegionsSpec};
 use crate::replay::BUDGETS_MS;
 use crate::role::{Preset, Role};
+use crate::scrub::ScrubSpec;
 use crate::slots::{self, DiskSpec, SlotSpec};
 use crate::validation::{self, ValidationSpec};
 use crate::{NodeId, upstream};
@@ -357,6 +358,9 @@ pub struct Document {
     /// When backups are taken, and how long the past can be restored.
     #[serde(skip_serializing_if = "BackupSpec::is_default")]
     pub backup: BackupSpec,
+    /// When the nodes compare their pages, and whether they repair them.
+    #[serde(skip_serializing_if = "ScrubSpec::is_default")]
+    pub scrub: ScrubSpec,
     /// This cluster as one of the regions that all write.
     #[serde(skip_serializing_if = "RegionsSpec::is_default")]
     pub regions: RegionsSpec,
@@ -394,6 +398,7 @@ impl Default for Document {
             validation: BTreeMap::new(),
             archive: ArchiveSpec::default(),
             backup: BackupSpec::default(),
+            scrub: ScrubSpec::default(),
             regions: RegionsSpec::default(),
         }
     }
@@ -558,6 +563,7 @@ impl Document {
         problems.extend(self.gateway.validate());
         slots::validate(&self.slots, &mut problems);
         self.disk.validate(&mut problems);
+        self.scrub.validate(&mut problems);
         validation::validate(&self.validation, &mut problems);
         backup::validate(self, &mut problems);
         region::validate(self, &mut problems);

@@ -40,15 +40,18 @@ pub enum Drill {
     Restore,
     /// This region exchanges nothing with the other regions.
     RegionCut,
+    /// A standby's disk loses a page.
+    BadPage,
 }
 
 impl Drill {
     /// All drills, gentle ones first.
-    pub const ALL: [Drill; 9] = [
+    pub const ALL: [Drill; 10] = [
         Drill::Switchover,
         Drill::ReplicaLag,
         Drill::SlotPileUp,
         Drill::ConsensusLeaderLoss,
+        Drill::BadPage,
         Drill::RegionCut,
         Drill::WriterCrash,
         Drill::HostLoss,
@@ -68,6 +71,7 @@ impl Drill {
             Drill::ConsensusLeaderLoss => "consensus-leader-loss",
             Drill::Restore => "restore",
             Drill::RegionCut => "region-cut",
+            Drill::BadPage => "bad-page",
         }
     }
 
@@ -81,7 +85,8 @@ impl Drill {
             | Drill::SlotPileUp
             | Drill::ConsensusLeaderLoss
             | Drill::Restore
-            | Drill::RegionCut => Effect::Stays,
+            | Drill::RegionCut
+            | Drill::BadPage => Effect::Stays,
         }
     }
 }
@@ -249,6 +254,19 @@ pub struct Measures {
     /// Measurements of the drill `region-cut`, once its streams have caught up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub region: Option<Reconnected>,
+    /// Measurements of the drill `bad-page`, once a scrub has found the page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub page: Option<FoundPage>,
+}
+
+/// Measurements after a page was damaged, in milliseconds from the damage.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "DrillFoundPage")]
+pub struct FoundPage {
+    /// Time until a scrub of its table had found it.
+    pub found_ms: u64,
+    /// Time until it was replaced. `None`: it was not, or the copies still differed afterwards.
+    pub repaired_ms: Option<u64>,
 }
 
 /// Measurements after a region was cut off.
@@ -452,7 +470,22 @@ pub fn judge(drill: Drill, measures: &Measures, course: &Course, targets: &Targe
     if drill == Drill::RegionCut {
         checks.extend(judge_region(m.region));
     }
+    if drill == Drill::BadPage {
+        checks.extend(judge_page(m.page));
+    }
     checks
+}
+
+fn judge_page(measured: Option<FoundPage>) -> [Check; 2] {
+    let check = |claim: &str, ms: Option<u64>| Check {
+        claim: claim.to_owned(),
+        held: ms.is_some(),
+        seen: ms.map_or_else(|| "no".to_owned(), |ms| format!("{} after the damage", Millis(ms))),
+    };
+    [
+        check("a scrub of the table finds the damaged page", measured.map(|m| m.found_ms)),
+        check("a repair makes the copies agree again", measured.and_then(|m| m.repaired_ms)),
+    ]
 }
 
 fn judge_region(measured: Option<Reconnected>) -> [Check; 2] {
@@ -601,6 +634,16 @@ mod tests {
         assert_eq!(failed(after(Some(1))), ["this region has the other regions' rows"]);
         assert_eq!(failed(after(None)).len(), 1);
         assert_eq!(failed(None).len(), 2);
+    }
+
+    #[test]
+    fn a_damaged_page_must_be_found_and_repaired() {
+        let failed = |page| {
+            let (measures, course) = good();
+            judged(Drill::BadPage, &Measures { page, ..measures }, &course).len()
+        };
+        let found = |repaired_ms| Some(FoundPage { found_ms: 300, repaired_ms });
+        assert_eq!([found(Some(900)), found(None), None].map(failed), [0, 1, 2]);
     }
 
     #[test]

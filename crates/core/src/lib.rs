@@ -94,6 +94,7 @@ pub mod streams;
 pub mod upgrade;
 
 // Shards and quorum tables.
+pub mod scrub;
 pub mod shards;
 pub mod tables;
 

@@ -13,6 +13,7 @@ mod lead;
 mod members;
 mod mirror;
 mod partners;
+mod scrubs;
 mod shards;
 mod slots;
 mod source;
@@ -20,6 +21,7 @@ mod streams;
 mod tables;
 mod upgrade;
 mod validations;
+mod writers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -37,24 +39,21 @@ pub use source::{Folder, Partner, Places, Source};
 use crate::alert::{self, Alert, Alerts, Silence};
 use crate::authority::{Authority, Phase, Switchover};
 use crate::because::Because;
-use crate::combinations::{Operation, check_replicated};
 use crate::copies::TableCopy;
 use crate::document::Document;
 use crate::drill::{Drill, Record, Running};
 use crate::fitness::{Baseline, Defect};
 use crate::limits::EVENTS_MAX;
 use crate::report::Report;
+use crate::scrub::{ScrubChange, Scrubs};
 use crate::shards::Shards;
 use crate::slots::{SlotChange, SlotRecord};
 use crate::streams::{Stream, StreamChange};
 use crate::tables::{Tables, TablesChange};
+pub use crate::time::WallMillis;
 use crate::upgrade::{Switch, Upgrade};
 use crate::validation::Validated;
 use crate::{Lsn, NodeId, Policy, Rule, Term, TimelineId};
-
-/// Milliseconds of wall-clock time since 1970, for people. Decisions use it only for the expiry of
-/// tokens, certificates, silences and drills.
-pub type WallMillis = u64;
 
 /// Whether a node has a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
@@ -207,6 +206,9 @@ pub struct State {
     /// What the standbys' hosts are compared with.
     #[serde(default, skip_serializing_if = "Baseline::is_unused")]
     pub baseline: Baseline,
+    /// Scrubs and repairs of pages.
+    #[serde(default, skip_serializing_if = "Scrubs::is_unused")]
+    pub scrubs: Scrubs,
     /// Whether `overlap_flush` was ever on. Nodes then compare their WAL after elections (R28).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_overlapped: bool,
@@ -237,6 +239,8 @@ pub enum Change {
     Admit { name: NodeId, node: Node, token_hash: String },
     /// Marks a member as leaving, so that the commit rule continues without it.
     Leave { name: NodeId },
+    /// Records a step of a scrub or a repair.
+    Scrub { change: ScrubChange },
     /// Begins or ends the drain of a member.
     Drain { name: NodeId, drained: bool },
     /// Removes a node that is in no commit rule any more.
@@ -445,6 +449,7 @@ impl State {
             }
             Change::SwitchVersion { switch } => self.switch_version(at, switch),
             Change::SetBaseline { term, defects } => self.set_baseline(*term, defects),
+            Change::Scrub { change } => self.change_scrubs(at, change),
             Change::AllowUnfit { term } => self.allow_unfit(at, *term),
             Change::Tables { change } => self.change_tables(at, change),
             Change::Archive { change } => self.change_archive(at, change),
@@ -460,105 +465,6 @@ impl State {
             | Change::PlanSwitchover { .. }
             | Change::DropSwitchover { .. } => self.change_authority(at, change),
         }
-    }
-
-    /// Rejects a commit rule with nodes that hold no data, or that have been removed meanwhile.
-    fn check_rule(&self, rule: &Rule) -> Applied {
-        let data: BTreeSet<NodeId> = self.data_nodes().collect();
-        match rule.cohort.difference(&data).next() {
-            Some(stranger) => Err(format!("{stranger} is not a data node of the cluster")),
-            None => Ok(()),
-        }
-    }
-
-    /// Checks that a node may become the writer with a database that it has restored.
-    ///
-    /// # Errors
-    /// Why not, and what to do.
-    pub fn may_replace(&self, node: NodeId) -> Result<(), String> {
-        self.check_leads()?;
-        check_replicated(self, Operation::RestoreInPlace, None, false)?;
-        let is_member = self.data_nodes().any(|n| n == node) && !self.leaving.contains(&node);
-        match is_member && self.document().node(node).may_write() {
-            true => Ok(()),
-            false => Err(format!(
-                "{node} may not become the writer: run the command on a node with node role ha"
-            )),
-        }
-    }
-
-    fn change_authority(&mut self, at: WallMillis, change: &Change) -> Applied {
-        self.check_leads()?;
-        if let Change::OpenRule { rule, .. } = change {
-            self.check_rule(rule)?;
-        }
-        if let Change::Replace { node, .. } = change {
-            self.may_replace(*node)?;
-            self.hold_shards();
-        }
-        let max_loss = self.document().max_lag_on_failover;
-        let authority = &mut self.authority;
-        let (kind, because) = match change {
-            Change::BeginElection { expect_term, last_seen, planned, because } => {
-                authority.begin_election(*expect_term, *last_seen, *planned)?;
-                let kind = if *planned { "hand-over" } else { "election" };
-                (kind, because.clone())
-            }
-            Change::Grant { term, node, reports, because } => {
-                authority.grant(*term, *node, reports, max_loss)?;
-                ("granted", because.clone())
-            }
-            Change::Replace { node, timeline, lost_bytes, because } => {
-                authority.replace(*node, *timeline, *lost_bytes)?;
-                ("replaced", because.clone())
-            }
-            Change::AllowLoss { term, bytes } => {
-                if authority.term != *term || authority.phase != Phase::Electing {
-                    return Err(format!("no election is under way in term {term}"));
-                }
-                authority.allow_loss = Some(*bytes);
-                let text = match *bytes {
-                    u64::MAX => "an operator accepts any loss of WAL".to_owned(),
-                    bytes => format!("an operator accepts the loss of up to {bytes} bytes of WAL"),
-                };
-                ("loss-allowed", Because::new("op-loss", text))
-            }
-            Change::Opened { term, fork, next_xid, because } => {
-                authority.opened(*term, *fork, *next_xid)?;
-                ("opened", because.clone())
-            }
-            Change::OpenRule { term, rule, because } => {
-                authority.open_rule(*term, rule)?;
-                ("rule-change", because.clone())
-            }
-            Change::CloseRule { term, generation } => {
-                return authority.close_rule(*term, *generation);
-            }
-            Change::PlanSwitchover { term, target } => {
-                self.plan_switchover(*term, *target)?;
-                let to = target.map_or("the best standby".to_owned(), |t| t.to_string());
-                ("switchover", Because::new("op-switchover", format!("switching over to {to}")))
-            }
-            Change::DropSwitchover { term, because } => {
-                if authority.term != *term || authority.switchover.take().is_none() {
-                    return Err("no switchover is planned".to_owned());
-                }
-                self.baseline.allowed = None;
-                ("switchover-dropped", because.clone())
-            }
-            other => return Err(format!("not a change of writer or commit rule: {other:?}")),
-        };
-        self.note(at, kind, because);
-        let reign = self.authority.reigns.last();
-        let about = reign.filter(|_| matches!(kind, "granted" | "opened")).map(|reign| About {
-            node: reign.node,
-            lsn: reign.fork.unwrap_or(reign.elected_at.lsn),
-            lost_bytes: reign.lost_bytes,
-        });
-        if let Some(event) = self.events.back_mut() {
-            event.about = about;
-        }
-        Ok(())
     }
 
     fn found(

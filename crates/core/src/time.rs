@@ -13,6 +13,10 @@ use serde::{Deserialize, Serialize};
 #[serde(transparent)]
 pub struct Moment(pub u64);
 
+/// Milliseconds of wall-clock time since 1970, for people. Decisions use it only for the expiry of
+/// tokens, certificates, silences and drills, and for schedules.
+pub type WallMillis = u64;
+
 impl Moment {
     /// Time from `earlier` to this moment. Zero if this moment is the earlier one.
     pub fn since(self, earlier: Moment) -> Duration {

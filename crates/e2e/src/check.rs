@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::ledger::{Judgement, Ledger};
 use crate::workload::TABLE;
-use crate::{Cluster, limits, local};
+use crate::{Cluster, limits, local, scrub};
 
 /// The content of one copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,9 +39,11 @@ pub fn all(cluster: &Cluster, ledger: &Ledger) -> Result<Judgement> {
 }
 
 /// Waits until every running node is healthy and has replayed all WAL of the writer. Then compares
-/// the content of all copies. No client may write meanwhile.
+/// the pages and the rows of all copies. No client may write meanwhile.
 pub fn copies_equal(cluster: &Cluster) -> Result<()> {
     cluster.wait_healthy()?;
+    // First, because a read on the writer may send an image that heals a standby's page.
+    scrub::finds_nothing(cluster)?;
     let writer = cluster.wait_writer()?;
     let home = cluster.node(&writer)?.socket_dir();
     let end = local::one(&home, "SELECT pg_catalog.pg_current_wal_lsn()")?;

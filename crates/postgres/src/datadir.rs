@@ -10,6 +10,8 @@ pub mod host;
 pub(crate) mod own_archiving;
 pub mod page_cache;
 pub(crate) mod page_files;
+pub(crate) mod page_repair;
+pub(crate) mod page_scan;
 pub(crate) mod settings_trial;
 pub(crate) mod slot_files;
 pub(crate) mod tablespace_directory;

@@ -71,6 +71,8 @@ pub use datadir::host;
 pub use datadir::own_archiving::{archives_by_own_files, stop_own_archiving};
 pub use datadir::page_cache;
 pub use datadir::page_files::PageFiles;
+pub use datadir::page_repair::PageRepair;
+pub use datadir::page_scan::PageBuffer;
 pub use datadir::settings_trial::Trial;
 pub use datadir::tablespaces::base as tablespace_location;
 pub use datadir::unlogged_files;

@@ -29,11 +29,12 @@ mod space;
 mod verify;
 mod worker;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub(crate) use bookmarks::forget as forget_bookmarks;
 pub use fetch::Moved;
+use quorate_core::damage::BadPage;
 use quorate_core::{Lsn, TimelineId};
 pub use quorate_wal::patch::Doubt;
 use source::Session;
@@ -42,9 +43,11 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 pub use verify::OnDamage;
 pub use worker::Step;
 
+use crate::base::files::blocking;
 use crate::base::procfs::DirId;
 use crate::base::{Error, ServerOptions, procfs};
 pub use crate::datadir::contents::has_patch;
+use crate::datadir::page_repair::{self, PageRepair};
 use crate::wal::wal_scan::first_record;
 
 /// Answers whether to leave out a rule or to fail at a step, and may act there.
@@ -174,6 +177,26 @@ impl Transfers {
             }
         })
         .await
+    }
+
+    /// Replaces damaged pages of a standby that was shut down cleanly, unless they have changed. No
+    /// patch, copy or start begins meanwhile, even if the caller is cancelled.
+    ///
+    /// # Errors
+    /// [`Error::Directory`] if that would not be safe. Nothing is written then. [`Error::Io`].
+    pub async fn replace_pages(
+        &self,
+        redo: Lsn,
+        repairs: Vec<PageRepair>,
+        saved_in: PathBuf,
+    ) -> Result<Vec<BadPage>, Error> {
+        let turn = self.turn().await;
+        let options = Arc::clone(&self.options);
+        let replace = move || {
+            let _turn = turn;
+            page_repair::replace_pages(&options, redo, &repairs, &saved_in)
+        };
+        blocking(&self.options.data_dir, replace).await
     }
 
     async fn turn(&self) -> Turn {

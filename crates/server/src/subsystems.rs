@@ -10,6 +10,7 @@ pub(crate) mod host_names;
 pub(crate) mod logins;
 pub(crate) mod pools;
 pub(crate) mod regions;
+pub(crate) mod scrub;
 mod shards;
 pub(crate) mod slots;
 mod streams;
@@ -40,6 +41,7 @@ fn all() -> Vec<Entry> {
     vec![
         entry(|agent, _, _| database::Watching::new(agent)),
         entry(|agent, _, _| backups::Backups(Arc::clone(&agent.backups))),
+        entry(|agent, _, _| scrub::Scrubbing::new(&agent.node)),
         entry(|agent, config, _| follow::Follow::new(agent, config)),
         entry(|agent, _, _| slots::Slots::new(agent)),
         entry(|agent, _, _| streams::ChangeStreams::new(agent)),

@@ -4,9 +4,11 @@
 //! be outdated: only a comparison of its [`lsn`] with another node's shows that.
 
 mod file;
+mod hints;
 
 pub(crate) use file::database;
 pub use file::{Fork, RelationFile};
+pub use hints::without_hints;
 use quorate_core::Lsn;
 
 /// Bytes of a relation's page.

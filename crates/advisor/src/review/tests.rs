@@ -8,6 +8,8 @@ use quorate_core::{Because, Term};
 use quorate_fixture::{good, node};
 
 use super::hosts::SCRAPED_FRESH_MS;
+use quorate_core::scrub::{Finished, Scrub, Scrubs, Tally};
+
 use super::*;
 
 const AT: WallMillis = 1_800_000_000_000;
@@ -97,6 +99,17 @@ fn ran(term: Term, finding: &Finding) -> BTreeMap<String, Validated> {
     BTreeMap::from([("orders".to_owned(), ran)])
 }
 
+/// The record of a scrub that began then, and found no damage.
+fn scrubbed(began: u64) -> Scrubs {
+    let tally = Tally { nodes: ["n1", "n2", "n3"].map(node).to_vec(), ..Tally::default() };
+    let scrub = Scrub { number: 1, began, is_requested: false, rate_mb: None, tally };
+    Scrubs {
+        last: Some(Finished { scrub, ended: began }),
+        agreed_at: Some(began),
+        ..Scrubs::default()
+    }
+}
+
 fn verdicts(items: &[Item], verdict: Verdict) -> Vec<&str> {
     items.iter().filter(|i| i.verdict == verdict).map(|i| i.id.as_str()).collect()
 }
@@ -104,7 +117,7 @@ fn verdicts(items: &[Item], verdict: Verdict) -> Vec<&str> {
 #[test]
 fn a_good_cluster_has_everything_proved() {
     let document = careful();
-    let status = cluster(&document);
+    let status = ClusterStatus { scrubs: scrubbed(AT - 1000), ..cluster(&document) };
     let kinds = [
         Drill::HostLoss,
         Drill::Partition,

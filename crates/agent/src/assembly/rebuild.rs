@@ -19,8 +19,8 @@ impl Agent {
         let damaged = known_on_writer(node);
         if !damaged.is_empty() && !accepts_damage {
             return Some(format!(
-                "the writer has a wrong checksum in {}. Run `quorate switchover` first. If no node \
-                 has a good copy, add --accept-damage",
+                "the writer has damage in {}. Run `quorate repair` or `quorate switchover` first. If \
+                 no node has a good copy, add --accept-damage",
                 list(&damaged)
             ));
         }

@@ -87,6 +87,7 @@ impl Agent {
             breaches,
             alerts: alerts::told(&self.alerts, &state),
             backups: backup::standing(&state, word.as_ref()).filter(|_| state.lead.leads()),
+            scrubs: state.scrubs.clone(),
             region: regions::summary(&document, word.as_ref()),
             follow: self.following.status(&state),
             nodes,

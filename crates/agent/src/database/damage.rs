@@ -22,6 +22,8 @@ use crate::shared::limits::DAMAGE_FILE_MAX;
 const LIST_FILE: &str = "damaged-pages.json";
 /// The node's own versions of pages that it has replaced by damaged ones.
 const SAVED_DIR: &str = "replaced-pages";
+/// The damaged bytes of the pages that repairs have replaced.
+const REPAIRS_DIR: &str = "repaired-pages";
 
 /// The damaged pages of the local server.
 pub struct DamagedPages {
@@ -63,6 +65,10 @@ impl DamagedPages {
     /// All that this node knows, in the order in which they were found.
     pub fn pages(&self) -> Vec<DamagedPage> {
         lock(&self.list).clone()
+    }
+
+    pub(super) fn repairs_dir(&self) -> PathBuf {
+        self.dir.join(REPAIRS_DIR)
     }
 
     /// The part of that for a heartbeat.

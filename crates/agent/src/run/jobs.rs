@@ -8,7 +8,7 @@ use quorate_core::{Lsn, NodeId, Term, TimelineId};
 use quorate_postgres::Mode;
 use tokio::task::JoinHandle;
 
-use super::damaged_source::from_intact_source;
+use super::damaged_source::{from_intact_source, unverifiable};
 use super::early_fork;
 use super::messages::{Handles, Message, Outcome, failed};
 use super::new_data::{clone, give_up_without_wal, install, patch, rewind, settle};
@@ -194,7 +194,12 @@ async fn run(
             promote(handles, database, term, timeline, from).await
         }
         Plan::Clone(from, term) => {
-            let attempt = || clone(handles, database, (from, term));
+            let attempt = || async move {
+                match unverifiable(&handles.node, database) {
+                    Some(stopped) => stopped,
+                    None => clone(handles, database, (from, term)).await,
+                }
+            };
             from_intact_source(handles, database, from, attempt).await
         }
         Plan::Patch(from, term) => {

@@ -46,6 +46,10 @@ pub enum Task {
     BackupSchedule,
     /// Begins the restore drill when it is due.
     DrillSchedule,
+    /// Compares the nodes' pages.
+    Scrub,
+    /// Repairs damaged pages.
+    Repair,
     /// Renews the node's certificate.
     Certificate,
     /// Sends alerts to the receiver of this name.
@@ -81,6 +85,8 @@ impl Task {
             Self::DrillSchedule => {
                 ("drill", "begin the restore drill", "nothing proves that the backups work")
             }
+            Self::Scrub => ("scrub", "compare the nodes' pages", "damage may go unnoticed"),
+            Self::Repair => ("repair", "repair damaged pages", "they stay damaged"),
             Self::Certificate => {
                 ("certificate", "renew its certificate", "the present one will expire")
             }
@@ -97,7 +103,7 @@ impl Task {
 
     fn patience(&self) -> Duration {
         match self {
-            Self::Sequences | Self::DrillSchedule => LONG_PATIENCE,
+            Self::Sequences | Self::DrillSchedule | Self::Repair => LONG_PATIENCE,
             _ => USUAL_PATIENCE,
         }
     }

@@ -22,16 +22,11 @@ pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
 }
 
 fn sentence(node: NodeId, damage: &Damage) -> String {
-    let flaws = [
-        (Flaw::Checksum, "a wrong checksum"),
-        (Flaw::Outdated, "outdated content"),
-        (Flaw::Missing, "no content"),
-    ];
     let mut parts = Vec::new();
-    for (flaw, words) in flaws {
+    for flaw in Flaw::ALL {
         let pages: Vec<_> = damage.pages.iter().filter(|it| it.flaw == flaw).collect();
         if !pages.is_empty() {
-            parts.push(format!("there is {words} on {node} in {}", list(pages)));
+            parts.push(format!("there is {} on {node} in {}", flaw.words(), list(pages)));
         }
     }
     if damage.count > damage.pages.len() {
@@ -48,7 +43,7 @@ fn stopped(node: NodeId, Stopped { source, pages }: &Stopped) -> Finding {
         None => ("the cluster's source".to_owned(), "Repair the page there"),
     };
     let sentence = format!(
-        "{node} has stopped copying, and has not replaced its data: {name} has a wrong checksum in {}",
+        "{node} has stopped copying, and has not replaced its data: {name} has damage in {}",
         list(pages)
     );
     let remedy = format!(

@@ -22,6 +22,8 @@ impl State {
         self.nodes.retain(|name, _| *name == survivor);
         self.leaving.clear();
         self.drained.clear();
+        // The other copies are gone, so no comparison holds any more.
+        self.scrubs = crate::scrub::Scrubs::default();
         self.forget_table_copies(at);
         if let Some(upgrade) = &mut self.upgrade {
             upgrade.failure = Some("the cluster has started over from one node".to_owned());

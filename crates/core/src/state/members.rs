@@ -167,6 +167,7 @@ impl State {
         self.nodes.remove(&name);
         self.leaving.remove(&name);
         self.drained.remove(&name);
+        self.scrubs.repairs.remove(&name);
         let text = format!("an operator removed {name}");
         self.note(at, "node-removed", Because::new("op-remove", text));
         self.forget_table_copies(at);

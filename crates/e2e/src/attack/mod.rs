@@ -31,6 +31,7 @@ pub mod nemesis;
 mod prepared;
 pub mod recorder;
 pub mod round;
+mod scrubs;
 pub mod verdict;
 pub mod workloads;
 
@@ -38,6 +39,7 @@ pub use drivers::Driver;
 use features::Features;
 pub use nemesis::Nemesis;
 pub use round::{Outcome, Plan};
+use scrubs::Scrubs;
 pub use verdict::Verdict;
 pub use workloads::Kind;
 
@@ -70,6 +72,8 @@ pub struct Attack {
     pub lived_in: bool,
     /// Whether each round draws lasting round trips and flush times.
     pub with_slowness: bool,
+    /// Whether scrubs run all the time. No fault may damage a page then.
+    pub with_scrubs: bool,
     /// Real drivers that write beside the workloads.
     pub drivers: Vec<Driver>,
 }
@@ -135,9 +139,13 @@ impl Attack {
             let plan = self.plan(cluster, number, left);
             let kinds: Vec<_> = plan.kinds.iter().map(Kind::to_string).collect();
             eprintln!("--- round {number}, seed {}: {}", plan.seed, kinds.join(" "));
-            let mut outcome = round::run(cluster, plan, clock, stop)
+            let scrubs = self.with_scrubs.then(|| Scrubs::start(cluster));
+            let ran = round::run(cluster, plan, clock, stop);
+            let scrubbed = scrubs.map_or(Ok(()), |scrubs| scrubs.finish(cluster));
+            let mut outcome = ran
                 .with_context(|| format!("round {number}\n{}", clients(cluster)))
                 .or_else(|e| cluster.explain(e))?;
+            outcome.trouble.extend(scrubbed.err().map(|error| format!("scrubs: {error:#}")));
             if let Some(features) = features.as_mut().filter(|_| !stop.load(Ordering::Relaxed)) {
                 outcome.trouble.extend(features.check(cluster));
             }

@@ -102,8 +102,23 @@ fn attack_on_real_disks(nemeses: &[Nemesis], seconds: u64, without_fsync: bool) 
         with_data: false,
         lived_in: false,
         with_slowness: false,
+        with_scrubs: false,
     };
     attack.run(&AtomicBool::new(false))
+}
+
+#[test]
+#[ignore = "long, xfs, 2 min"]
+fn damaged_pages_are_found_and_repaired_under_load() -> Result<()> {
+    sandbox::test("attack::damaged_pages_are_found_and_repaired_under_load", || {
+        needs::xfs()?;
+        let scenario = Scenario::new("disks flip bits, zero pages, lose writes and shorten files");
+        let verdict = attack_on_real_disks(&Nemesis::OF_PAGES, 60, false)?;
+        scenario.step(format!("\n{verdict}"));
+        ensure!(verdict.is_good(), "{}", verdict.sentence());
+        ensure!(!verdict.sentence().contains(" 0 faults"), "no page was damaged");
+        Ok(())
+    })
 }
 
 #[test]

@@ -39,6 +39,26 @@ fn a_lost_host_is_rehearsed() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn a_bad_page_is_rehearsed_and_does_not_count_against_the_disk() -> Result<()> {
+    for builder in [Cluster::of(3), Cluster::of(2).witness()] {
+        let cluster = builder.start()?;
+        let writer = cluster.wait_healthy()?.writer.context("no writer")?;
+        let record =
+            &cluster.command(&writer, &["drill", "bad-page", "--yes", "--no-html"])?["record"];
+        let [found, repaired] =
+            ["found_ms", "repaired_ms"].map(|it| record["measures"]["page"][it].as_u64());
+        ensure!(record["outcome"] == "passed" && found > Some(0) && repaired > found, "{record}");
+        ensure!(cluster.says(&writer, &["events"])?.contains("drill_canary.pages"));
+        as_before(&cluster, &writer)?;
+        let status = cluster.command(&writer, &["status"])?;
+        ensure!(status["scrubs"]["repairs"].as_object().is_none_or(|it| it.is_empty()), "{status}");
+        quorate_e2e::scrub::finds_nothing(&cluster)?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
 fn a_drill_is_aborted() -> Result<()> {
     let scenario = Scenario::new(
         "a drill cuts the writer off and is aborted: it ends at once and restores everything; no \

@@ -85,6 +85,7 @@ mod restore_interrupted;
 mod restore_targets;
 mod sabotage;
 mod scenarios;
+mod scrub;
 mod seaweed;
 mod shards;
 mod sizing;

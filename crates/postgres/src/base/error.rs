@@ -165,7 +165,7 @@ pub enum Error {
     #[error(transparent)]
     Doubt(#[from] quorate_wal::patch::Doubt),
     /// A patch or a copy has stopped, because its source has these damaged pages.
-    #[error("the source has a wrong checksum in {}", quorate_core::because::list(.0.iter().take(1)))]
+    #[error("the source has damage in {}", quorate_core::because::list(.0.iter().take(1)))]
     DamagedSource(Vec<quorate_core::damage::BadPage>),
     /// The connection to PostgreSQL failed.
     #[error("cannot connect to PostgreSQL")]

@@ -1,25 +1,28 @@
 //! Reads single pages of the local relations, while their server runs or not.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use quorate_core::damage::BadPage;
 use quorate_wal::ControlFile;
 use quorate_wal::page::{self, PAGE_BYTES, Page, RelationFile, Verdict};
-use rustix::fs::OFlags;
 
+use super::page_scan::{PageBuffer, open_direct, read_most};
 use crate::base::ServerOptions;
 use crate::base::files::{replace, sync_dir};
 use crate::base::limits::PAGE_REREAD_PAUSES;
 use crate::wal::controldata;
 
+const UNKNOWN_LAYOUT: &str =
+    "pg_control is missing, or is not that of a 64-bit build with pages of 8 kB";
+
 /// The relations' files in one data directory. All calls wait for the disk.
 #[derive(Debug)]
 pub struct PageFiles {
-    data: PathBuf,
-    control: ControlFile,
+    pub(super) data: PathBuf,
+    pub(super) control: ControlFile,
 }
 
 impl PageFiles {
@@ -29,8 +32,8 @@ impl PageFiles {
     /// If the control file is missing, or the server was built with another size of pages.
     pub fn open(options: &ServerOptions) -> io::Result<Self> {
         let control = controldata::file(&options.data_dir);
-        let control = control.and_then(|it| ControlFile::parse(it.bytes()));
-        let control = control.ok_or(ErrorKind::InvalidData)?;
+        let control = control.filter(ControlFile::has_usual_pages);
+        let control = control.ok_or_else(|| io::Error::other(UNKNOWN_LAYOUT))?;
         Ok(Self { data: options.data_dir.clone(), control })
     }
 
@@ -40,19 +43,16 @@ impl PageFiles {
     /// If the disk fails.
     pub fn read(&self, at: &BadPage) -> io::Result<Option<(Box<Page>, Verdict)>> {
         let Some((at, file)) = self.locate(at) else { return Ok(None) };
-        let mut bytes = Box::new([0; PAGE_BYTES as usize]);
+        let mut buffer = PageBuffer::default();
+        let bytes = buffer.pages(1);
         let offset = u64::from(at.block) * PAGE_BYTES;
-        match open(&self.data.join(at.file)).and_then(|it| it.read_exact_at(&mut *bytes, offset)) {
-            Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
-                Ok(None)
-            }
-            Err(error) => Err(error),
-            Ok(()) => {
-                let block = file.first_block(self.control.file_pages()).wrapping_add(at.block);
-                let verdict = page::verify(&bytes, block, self.control.has_checksums());
-                Ok(Some((bytes, verdict)))
-            }
-        }
+        let length = match open_direct(&self.data.join(at.file)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => 0,
+            opened => read_most(&opened?, bytes, offset)?,
+        };
+        let Ok(bytes) = Page::try_from(&bytes[..length]) else { return Ok(None) };
+        let block = file.first_block(self.control.file_pages()).wrapping_add(at.block);
+        Ok(Some((Box::new(bytes), page::verify(&bytes, block, self.control.has_checksums()))))
     }
 
     /// Those of these pages that PostgreSQL would reject, each by its usual name. One read proves
@@ -121,15 +121,5 @@ impl PageFiles {
         let link = links.find(|link| fs::read_link(link.path()).is_ok_and(|to| to == location))?;
         let rest = path.strip_prefix(location).ok()?;
         Some(format!("pg_tblspc/{}/{}", link.file_name().to_str()?, rest.to_str()?))
-    }
-}
-
-/// PostgreSQL's user could have put a link or a pipe there, and this process may be root.
-fn open(path: &Path) -> io::Result<File> {
-    let flags = (OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed();
-    let file = OpenOptions::new().read(true).custom_flags(flags).open(path)?;
-    match file.metadata()?.is_file() {
-        true => Ok(file),
-        false => Err(ErrorKind::NotFound.into()),
     }
 }

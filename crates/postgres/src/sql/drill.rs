@@ -26,7 +26,7 @@ pub struct KeptLog {
 }
 
 impl Admin {
-    /// Creates the role of a drill's clients, and their table, the only one that the role may use.
+    /// Creates the role of a drill's clients, and their tables, the only ones that the role may use.
     /// Remains of an interrupted drill are removed first. `verifier` has the form of `rolpassword`.
     /// The role cannot log in after `seconds`. Returns the role's name. No earlier drill had it,
     /// because connections and passwords of an earlier one may still be cached.
@@ -54,6 +54,8 @@ impl Admin {
              SET LOCAL ROLE {role}; \
              CREATE TABLE {DRILL}.canary (client int, n bigint, padding text, \
              PRIMARY KEY (client, n)); \
+             CREATE TABLE {DRILL}.pages WITH (autovacuum_enabled = false) AS \
+             SELECT n FROM generate_series(1, 1000) AS n; \
              CREATE VIEW {DRILL}.place AS SELECT pg_is_in_recovery() AS standby; \
              COMMIT",
             literal(verifier)
@@ -81,6 +83,21 @@ impl Admin {
              END LOOP; END $$; COMMIT"
         );
         superuser.ask("remove the role and table of a drill", &sql).await.map(drop)
+    }
+
+    /// The file of a drill's table that no client uses, so that a drill may damage it. `None`: there is
+    /// no such table, or it belongs to no drill's role.
+    ///
+    /// # Errors
+    /// [`Error::Connect`], [`Error::Sql`].
+    pub async fn drill_file(&self) -> Result<Option<String>, Error> {
+        let sql = format!(
+            "SELECT pg_relation_filepath(c.oid) FROM pg_class c \
+             JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_roles r ON r.oid = relowner \
+             WHERE (nspname, relname) = ('{DRILL}', 'pages') AND rolname ~ '^{DRILL}_[0-9]+$'"
+        );
+        let rows = self.questions.ask("find the table of a drill", &sql).await?.rows;
+        Ok(rows.first().and_then(|row| row.get(0)).map(str::to_owned))
     }
 
     /// Pauses a standby's replay, or resumes it.

@@ -5,8 +5,8 @@ use quorate_api::cluster::{FailoverRequest, SwitchoverRequest};
 use super::{
     Cli, Command, DdlCommand, address, alerts, backfill, backup, ca, clients, cluster, config,
     copy, ddl, delayed, demo, drain, drill, generated, lead, logs, operate, plan, psql, queries,
-    recover, region, report, restore, review, shards, show, slots, start, stream, tables, top,
-    upgrade, validate, waiting,
+    recover, region, repair, report, restore, review, scrub, shards, show, slots, start, stream,
+    tables, top, upgrade, validate, waiting,
 };
 
 /// Runs a command.
@@ -51,6 +51,8 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Remove { node, yes, lose_items, wait } => {
             operate::remove(global, node, yes, lose_items, wait).await
         }
+        Command::Scrub(args) => Box::pin(scrub::scrub(global, args)).await,
+        Command::Repair { dry_run, yes } => Box::pin(repair::repair(global, dry_run, yes)).await,
         Command::Standalone { yes } => operate::standalone(global, yes).await,
         Command::Recover(args) => Box::pin(recover::recover(global, args)).await,
         Command::Config { command } => config::config(global, command).await,

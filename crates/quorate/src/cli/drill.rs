@@ -30,8 +30,8 @@ const PLACE_WAIT: Duration = Duration::from_secs(60);
 /// `quorate drill`.
 #[derive(Debug, Clone, Args)]
 pub struct DrillArgs {
-    /// A drill: switchover, replica-lag, slot-pile-up, consensus-leader-loss, region-cut,
-    /// writer-crash, host-loss, partition or restore. Or one of these actions:
+    /// A drill: switchover, replica-lag, slot-pile-up, consensus-leader-loss, bad-page,
+    /// region-cut, writer-crash, host-loss, partition or restore. Or one of these actions:
     ///   all    run every possible drill
     ///   lead   in a follower: take the lead, and return it
     ///   list   show past drills

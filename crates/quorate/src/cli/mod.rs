@@ -36,10 +36,12 @@ pub mod recover;
 #[cfg(test)]
 mod reference;
 pub mod region;
+mod repair;
 mod replace;
 mod report;
 pub mod restore;
 pub mod review;
+mod scrub;
 mod shards;
 pub mod show;
 pub mod slots;
@@ -95,7 +97,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "standalone",
         ],
     ),
-    ("Repair", &["failover", "rebuild", "address", "recover", "report"]),
+    ("Repair", &["failover", "scrub", "repair", "rebuild", "address", "recover", "report"]),
     ("Change schema and data", &["ddl", "backfill"]),
     ("Upgrade and move", &["upgrade", "copy"]),
     ("Feed other systems", &["stream"]),
@@ -343,6 +345,24 @@ pub enum Command {
         /// Take the writer's damaged pages too, because no node has a good copy of them.
         #[arg(long)]
         accept_damage: bool,
+        /// Do not ask for confirmation.
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Check every page on every node, and compare the nodes' copies.
+    ///
+    /// The scrub finds wrong checksums, lost writes, zeroed pages and shortened files. It takes no lock,
+    /// and continues if the command ends. The exit code is 3 if a page is damaged, and 4 if a node was not
+    /// checked.
+    Scrub(scrub::ScrubArgs),
+    /// Replace damaged pages by another node's good copies.
+    ///
+    /// The command shows its plan, and asks. It restarts PostgreSQL on one standby at a time, and
+    /// switches over first if the writer is damaged. The exit code is 3 if damaged pages are left.
+    Repair {
+        /// Only show the plan.
+        #[arg(long)]
+        dry_run: bool,
         /// Do not ask for confirmation.
         #[arg(long)]
         yes: bool,

@@ -157,7 +157,11 @@ pub(crate) async fn switchover(
     hand_over(global, request, wait).await
 }
 
-async fn hand_over(global: &Global, request: SwitchoverRequest, wait: Wait) -> Result<()> {
+pub(super) async fn hand_over(
+    global: &Global,
+    request: SwitchoverRequest,
+    wait: Wait,
+) -> Result<()> {
     let to = request.to;
     warn_of_collations(global, request.to, request.allow_unfit).await?;
     slots::print_moved_slots(global, to).await;
@@ -304,7 +308,7 @@ fn standbys_above_document(status: &ClusterStatus) -> Vec<NodeId> {
 }
 
 /// Waits until a standby streams from the writer again.
-async fn wait_following(global: &Global, node: NodeId, wait: u64) -> Result<()> {
+pub(super) async fn wait_following(global: &Global, node: NodeId, wait: u64) -> Result<()> {
     let mut waiting = Waiting::new(Wait::WithoutProgress(wait));
     loop {
         let status = fetch_status(global).await?;
@@ -374,7 +378,7 @@ pub(crate) async fn standalone(global: &Global, yes: bool) -> Result<()> {
     let local = global.url.is_none().then(|| Config::load(global.dir())).transpose()?;
     if let Some(config) = local.as_ref().filter(|config| !lock::is_held(&config.store())) {
         confirm(&format!("Quorate will no longer manage {}.", config.data_dir().display()), yes)?;
-        let released = hand_back::of_stopped(config).await?;
+        let released = Box::pin(hand_back::of_stopped(config)).await?;
         print_result(global, &released.text, json!(released));
         return Ok(());
     }

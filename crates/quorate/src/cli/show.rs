@@ -109,6 +109,9 @@ pub fn picture(status: &ClusterStatus) -> String {
         let drill = LastRestore::words(backups.drill.as_ref(), status.at);
         let _ = writeln!(out, "backups: {}; {drill}", backups.reach());
     }
+    if status.scrubs.number > 0 || !status.scrubs.repairs.is_empty() {
+        let _ = writeln!(out, "pages: {}", status.scrubs.line(status.at));
+    }
     if let Some(region) = &status.region {
         let _ = writeln!(out, "{}", region.line());
     }

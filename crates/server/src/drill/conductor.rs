@@ -139,6 +139,7 @@ impl Conductor {
             hurt_nodes: BTreeSet::new(),
             kept_bytes: None,
             reconnected: None,
+            found_page: None,
             replaced: false,
         };
         quorate_tasks::spawn("drill", run.whole_drill());

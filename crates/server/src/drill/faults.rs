@@ -8,8 +8,8 @@ use quorate_agent::{Database, Node};
 use quorate_api::drills::Fault;
 use quorate_gateway::Door;
 use quorate_link::Kind;
-use quorate_postgres::KeptLog;
-use tokio::task::AbortHandle;
+use quorate_postgres::{KeptLog, PageFiles};
+use tokio::task::{AbortHandle, spawn_blocking};
 
 use super::FAULT_MAX;
 
@@ -79,6 +79,7 @@ impl Faults {
                 self.done().cut_region = true;
                 self.cut_region(FAULT_MAX).await.map_err(|e| e.to_string())?;
             }
+            Fault::ZeroPage => self.zero_page().await?,
         }
         tracing::warn!(?fault, "a drill has injected a failure into this node");
         Ok(())
@@ -93,6 +94,26 @@ impl Faults {
             end.abort();
         }
         kept
+    }
+
+    /// The file of the table that the drill `bad-page` damages. Each node finds it by itself, so no
+    /// request can name another one.
+    ///
+    /// # Errors
+    /// The reason why there is none.
+    pub async fn drill_file(&self) -> Result<String, String> {
+        let file = self.database()?.admin.drill_file().await.map_err(|e| e.to_string())?;
+        file.ok_or_else(|| "this node lacks the drill's table".to_owned())
+    }
+
+    /// Nothing undoes this, because the drill drops the table.
+    async fn zero_page(&self) -> Result<(), String> {
+        let file = self.drill_file().await?;
+        let options = Arc::clone(&self.database()?.options);
+        let zeroed =
+            spawn_blocking(move || PageFiles::open(&options)?.zero_first_page(&file)).await;
+        let zeroed = zeroed.map_err(std::io::Error::from).flatten();
+        zeroed.map_err(|error| format!("cannot damage the drill's table: {error}"))
     }
 
     async fn kept_log(&self) -> Option<u64> {

@@ -154,6 +154,10 @@ fn figures(record: &Record) -> Vec<(String, &'static str)> {
         caught_up
             .map(|value| (value, "from reconnecting the region until all streams had caught up")),
     );
+    let found = time(m.page.map(|page| page.found_ms));
+    figures.extend(found.map(|value| (value, "until a scrub of its table had found the page")));
+    let repaired = time(m.page.and_then(|page| page.repaired_ms));
+    figures.extend(repaired.map(|value| (value, "until the page was repaired")));
     figures
 }
 

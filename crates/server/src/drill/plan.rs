@@ -51,7 +51,11 @@ pub fn plan(drill: Drill, status: &ClusterStatus, document: &Document) -> Result
     stage.survives(drill, victim)?;
     let mut steps = stage.steps(drill, victim);
     steps.push(Step::Expect(Expectation::NoLoss));
-    let own_steps = if drill == Drill::RegionCut { region_steps() } else { Vec::new() };
+    let own_steps = match drill {
+        Drill::RegionCut => region_steps(),
+        Drill::BadPage => page_steps(victim),
+        _ => Vec::new(),
+    };
     Ok(Plan {
         drill,
         intent: intent(drill).to_owned(),
@@ -84,6 +88,15 @@ fn region_steps() -> Vec<String> {
         "reconnect this region".to_owned(),
         "wait until all streams have caught up".to_owned(),
         "compare all exchanged tables with each other region".to_owned(),
+    ]
+}
+
+fn page_steps(victim: NodeId) -> Vec<String> {
+    vec![
+        format!("overwrite a page of the drill's own table on {victim} with zeros"),
+        "scrub that table".to_owned(),
+        format!("repair {victim}"),
+        "scrub that table again".to_owned(),
     ]
 }
 
@@ -143,7 +156,9 @@ pub fn healthy_writer(status: &ClusterStatus, document: &Document) -> Result<Nod
 impl HealthyCluster<'_> {
     fn victim(&self, drill: Drill) -> Result<NodeId, String> {
         match drill {
-            Drill::ReplicaLag => self.standbys.last().copied().ok_or_else(no_standby),
+            Drill::ReplicaLag | Drill::BadPage => {
+                self.standbys.last().copied().ok_or_else(no_standby)
+            }
             Drill::ConsensusLeaderLoss => {
                 self.status.leader.ok_or_else(|| "there is no coordinator now".to_owned())
             }
@@ -164,13 +179,30 @@ impl HealthyCluster<'_> {
         best.ok_or_else(|| "a drill needs a second node to run the drill's steps".to_owned())
     }
 
+    fn has_damage(&self) -> bool {
+        let mut statuses = self.status.nodes.values().filter_map(|member| member.status.as_ref());
+        statuses.any(|status| status.is_damaged())
+    }
+
     /// Fails if writes would stop for the whole drill, because the cluster needs the victim.
     fn survives(&self, drill: Drill, victim: NodeId) -> Result<(), String> {
         let data = self.status.nodes.values().filter(|m| m.node.kind == NodeKind::Data).count();
         let least = usize::from(self.document.least_copies(data));
         let voters = self.status.voters.len();
         match drill {
-            Drill::Switchover | Drill::WriterCrash | Drill::HostLoss | Drill::Partition => {
+            Drill::BadPage if self.status.scrubs.running.is_some() => {
+                return Err("a scrub is running, and would report the drill's page: try again \
+                            when it has ended"
+                    .to_owned());
+            }
+            Drill::BadPage if self.has_damage() => {
+                return Err("a node has damaged pages: run `quorate repair` first".to_owned());
+            }
+            Drill::Switchover
+            | Drill::WriterCrash
+            | Drill::HostLoss
+            | Drill::Partition
+            | Drill::BadPage => {
                 if self.standbys.is_empty() {
                     return Err(no_standby());
                 }
@@ -265,7 +297,7 @@ impl HealthyCluster<'_> {
                     still,
                 ]
             }
-            Drill::Restore | Drill::RegionCut => Vec::new(),
+            Drill::Restore | Drill::RegionCut | Drill::BadPage => Vec::new(),
         }
     }
 
@@ -324,6 +356,10 @@ impl HealthyCluster<'_> {
                     .to_owned()
             }
             Drill::Restore => String::new(),
+            Drill::BadPage => format!(
+                "All nodes write four checkpoints, and the alert page-damaged may fire. PostgreSQL \
+                 restarts on {victim}. If it is the only standby, commits wait for that."
+            ),
             Drill::RegionCut => format!(
                 "This region and the others receive no changes from each other for about {} s, so \
                  conflicts become more likely. The drill then reads and compares all exchanged \
@@ -372,6 +408,10 @@ pub(super) fn intent(drill: Drill) -> &'static str {
         Drill::RegionCut => {
             "This region exchanges nothing with the other regions, and keeps taking writes. \
              Afterwards the streams catch up, and no row differs."
+        }
+        Drill::BadPage => {
+            "A standby loses a page of a table that only the drill uses. A scrub of that table \
+             finds the page, and a repair replaces it from a good copy."
         }
         Drill::Restore => {
             "One node restores the newest backup and all later WAL into a separate data \

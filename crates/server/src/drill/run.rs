@@ -1,6 +1,7 @@
 //! Runs a drill: starts its clients, takes the planned steps, and restores everything, also after
 //! an error.
 
+mod bad_page;
 mod region_cut;
 
 use std::collections::BTreeSet;
@@ -15,7 +16,7 @@ use quorate_api::drills::{
     StageRequest, Staged,
 };
 use quorate_api::status::{ClusterStatus, serving};
-use quorate_core::drill::{self, Course, Drill, Measures, Reconnected, Record};
+use quorate_core::drill::{self, Course, Drill, FoundPage, Measures, Reconnected, Record};
 use quorate_core::state::Change;
 use quorate_core::{Answer, NodeId, Term};
 use quorate_scenario::{Condition, Expectation, ScenarioAction, Step, Who};
@@ -71,6 +72,7 @@ pub(super) struct Run {
     pub(super) hurt_nodes: BTreeSet<NodeId>,
     pub(super) kept_bytes: Option<u64>,
     pub(super) reconnected: Option<Reconnected>,
+    pub(super) found_page: Option<FoundPage>,
     /// Whether another node was the writer during the failure.
     pub(super) replaced: bool,
 }
@@ -116,6 +118,7 @@ impl Run {
         measures.lag_bytes = Some(seen.lag_bytes).filter(|b| *b > 0);
         measures.kept_bytes = self.kept_bytes;
         measures.region = self.reconnected;
+        measures.page = self.found_page;
         if let Err(error) = self.clear().await {
             let words = format!("cannot remove the drill's schema: {error:#}");
             trouble.get_or_insert(words);
@@ -183,6 +186,9 @@ impl Run {
         self.rest(CALM).await?;
         if self.plan.drill == Drill::RegionCut {
             return Box::pin(self.cut_region()).await;
+        }
+        if self.plan.drill == Drill::BadPage {
+            return Box::pin(self.damage_page()).await;
         }
         let steps: Vec<Step> = self
             .plan

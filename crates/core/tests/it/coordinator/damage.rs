@@ -72,7 +72,7 @@ fn findings_name_the_pages_and_the_copy_that_they_stop() {
     pages[2].flaw = Flaw::Outdated;
     expect!["there is a wrong checksum on a in block 0 of file base/5/16384 (table public.orders in database shop) and block 1 of file base/5/16384; there is outdated content on a in block 2 of file base/5/16384; a has 5 damaged pages in all. See `quorate alerts runbook page-damaged`"].assert_eq(&seen.finding("page-damaged").unwrap());
     seen.status("c").damage.stopped = Some(Stopped::new(Some(node("a")), &[page(7)]));
-    expect!["c has stopped copying, and has not replaced its data: a has a wrong checksum in block 7 of file base/5/16384. Run `quorate switchover` if another standby is intact. If no server has a good copy, run `quorate rebuild c --accept-damage`"].assert_eq(&seen.finding("source-damaged").unwrap());
+    expect!["c has stopped copying, and has not replaced its data: a has damage in block 7 of file base/5/16384. Run `quorate switchover` if another standby is intact. If no server has a good copy, run `quorate rebuild c --accept-damage`"].assert_eq(&seen.finding("source-damaged").unwrap());
     for (me, suspects) in [("a", vec![page(7)]), ("b", vec![])] {
         seen.me = node(me);
         assert_eq!(reported_by_others(&seen.view()), suspects);
@@ -85,7 +85,9 @@ fn a_stopped_copy_waits_until_the_writer_has_fewer_damaged_pages() {
     seen.writes("a", &["c"]);
     seen.damage("a", 2);
     waiting.stopped(seen.now);
-    assert_eq!(seen.goes_on(&mut waiting, 4000), None);
+    assert_eq!(seen.goes_on(&mut waiting, 4000), Some((2560, Next::Retry)), "only rarely");
+    waiting.stopped(seen.now);
+    assert_eq!(seen.goes_on(&mut waiting, 100), None);
     assert!(matches!(waiting.decide(&seen.view(), true), Next::Take(_)));
     seen.damage("a", 1);
     assert_eq!(seen.goes_on(&mut waiting, 1), Some((1, Next::Retry)));

@@ -57,6 +57,10 @@ struct Options {
     /// failover under them.
     #[arg(long, conflicts_with = "without_fsync")]
     with_slowness: bool,
+    /// Scrub all the time, and require that no scrub finds anything. Leaves out the faults that damage
+    /// pages.
+    #[arg(long)]
+    with_scrubs: bool,
     /// Also write through real drivers: all, or these, separated by commas.
     #[arg(long, value_name = "DRIVER", value_delimiter = ',', num_args = 0..=1)]
     with_drivers: Option<Vec<Driver>>,
@@ -105,11 +109,12 @@ fn code(good: bool) -> ExitCode {
 }
 
 fn attack(options: &Options) -> Result<Attack> {
-    let nemeses = match &options.nemesis[..] {
+    let mut nemeses = match &options.nemesis[..] {
         [] => Nemesis::ALL.to_vec(),
         [none] if none == "none" => Vec::new(),
         names => names.iter().map(|name| Nemesis::named(name)).collect::<Result<_>>()?,
     };
+    nemeses.retain(|nemesis| !(options.with_scrubs && Nemesis::OF_PAGES.contains(nemesis)));
     let seed = options.seed.unwrap_or_else(|| {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         since.as_secs() % 1_000_000
@@ -131,6 +136,7 @@ fn attack(options: &Options) -> Result<Attack> {
         with_data: options.with_data,
         lived_in: options.lived_in,
         with_slowness: options.with_slowness,
+        with_scrubs: options.with_scrubs,
         drivers: match options.with_drivers.as_deref() {
             None => Vec::new(),
             Some([]) => Driver::all(),

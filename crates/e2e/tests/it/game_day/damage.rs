@@ -64,12 +64,27 @@ fn a_client_meets_a_damaged_page_on_the_writer() -> Result<()> {
     let finding = day.sees(&[&named])?;
     shows(&day.cluster, "n1", &["pg_stat_database_checksum_failures", "\"postgres\""], "1")?;
     let runbook = day.runbook_of(&finding, "page-damaged")?;
-    day.cluster.refuses("n1", &["rebuild", "n2", "--yes"], &["the writer has a wrong checksum"])?;
+    day.cluster.refuses("n1", &["rebuild", "n2", "--yes"], &["the writer has damage"])?;
     day.run(&runbook, "quorate switchover", &[])?;
     day.types("systemctl restart quorate")?;
     day.cluster.wait_healthy()?;
     day.sees(&[&named])?;
     day.run(&runbook, "quorate rebuild n3", &[("n3", "n1")])?;
+    day.ends_well()
+}
+
+#[test]
+#[ignore = "long, 1 min"]
+fn a_scrub_meets_a_damaged_page_of_a_standby() -> Result<()> {
+    let mut day = Day::begin("a page of a table is damaged on n2", Cluster::of(3))?;
+    let file = settle(&day, "orders")?;
+    damage(&day, "n2", &file)?;
+    day.cluster.refuses("n1", &["scrub", "--rate=1000"], &["1 page on n2", "`quorate repair`"])?;
+
+    let finding = day.sees(&["a wrong checksum on n2", "table public.orders"])?;
+    let runbook = day.runbook_of(&finding, "page-damaged")?;
+    day.run_all(&runbook, &["quorate repair", "quorate scrub"])?;
+    ensure!(!has_damage(&day, "n2", &file)?);
     day.ends_well()
 }
 
@@ -81,7 +96,7 @@ fn a_rebuild_meets_a_damaged_page_that_nobody_has_read() -> Result<()> {
     damage(&day, "n1", &file)?;
     day.types("quorate rebuild n2")?;
 
-    let finding = day.sees(&["n2 has stopped copying", "n1 has a wrong checksum", &file])?;
+    let finding = day.sees(&["n2 has stopped copying", "n1 has damage", &file])?;
     day.sees(&["a wrong checksum on n1", "table public.orders"])?;
     ensure!(!has_damage(&day, "n2", &file)?);
     day.run(&finding, "quorate switchover", &[])?;

@@ -2,8 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::Lsn;
+use quorate_core::damage::BadPage;
+use quorate_core::scrub::PageState;
+use quorate_postgres::PageFiles;
+use quorate_wal::page::without_hints;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
+use super::host::Host;
 use crate::harness::Node;
 
 const BY_INDEX: &str =
@@ -27,6 +33,39 @@ async fn column(client: &Client, sql: &str) -> Vec<String> {
         _ => None,
     };
     answer.into_iter().filter_map(value).collect()
+}
+
+/// The scrub's comparison, for a standby whose writer has no load.
+pub(super) async fn scrub(standby: &Host, writer: &Host) {
+    writer.checkpoint().await;
+    standby.reach(writer).await;
+    standby.checkpoint().await;
+    let files = [standby, writer].map(|host| PageFiles::open(&host.options).unwrap());
+    let listed = files[1].list("", usize::MAX).unwrap();
+    let mut buffer = quorate_postgres::PageBuffer::default();
+    for (file, pages) in listed {
+        for first in (0..pages).step_by(1024) {
+            let (page, count) = (BadPage { file: file.clone(), block: first }, pages - first);
+            let [own, theirs] =
+                files.each_ref().map(|it| it.scan(&page, count.min(1024) as usize, &mut buffer));
+            for (block, states) in (first..).zip(own.unwrap().into_iter().zip(theirs.unwrap())) {
+                let page = BadPage { file: file.clone(), block };
+                assert!(!is_damaged(&files, &page, states), "{page}: {states:?}");
+            }
+        }
+    }
+}
+
+fn is_damaged(files: &[PageFiles; 2], page: &BadPage, states: (PageState, PageState)) -> bool {
+    let (Some(own), Some(theirs)) = (states.0.lsn(), states.1.lsn()) else {
+        return states.0 == PageState::Damaged;
+    };
+    // The build of a GiST index leaves the LSN 1.
+    if own == Lsn(1) || theirs <= own.max(Lsn(1)) || theirs > files[0].redo() {
+        return false;
+    }
+    let [own, theirs] = files.each_ref().map(|it| without_hints(&it.look(page).unwrap().1));
+    own.is_none() || own != theirs
 }
 
 /// Commits the prepared transactions, and returns digests of all rows, and of the commit times before

@@ -22,7 +22,7 @@ async fn assert_equal(node: &Host, writer: &Host) {
     node.start().await;
     let last_xid = writer.sql("SELECT txid_current()").await;
     node.follow(writer);
-    node.reach(writer).await;
+    checks::scrub(node, writer).await;
     node.detach().await;
     node.promote(9).await;
     let own = checks::contents(node, &last_xid).await;

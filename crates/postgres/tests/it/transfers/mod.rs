@@ -6,6 +6,7 @@ mod damage;
 mod doubts;
 mod host;
 mod load;
+mod repairs;
 mod round;
 #[path = "../../../../e2e/src/cluster/write_back.rs"]
 mod write_back;

@@ -199,7 +199,7 @@ impl Round {
         load::run(writer, random, 15, 2).await;
         let last_xid = writer.sql("SELECT txid_current()").await;
         victim.follow(writer);
-        victim.reach(writer).await;
+        checks::scrub(victim, writer).await;
         victim.detach().await;
         victim.promote(timeline).await;
         let log = victim.log();

@@ -68,6 +68,11 @@ fn with_defaults(document: &Document) -> Value {
     tree["disk"] = json!(document.disk);
     tree["archive"] = json!(document.archive);
     tree["backup"] = json!(document.backup);
+    tree["scrub"] = json!({
+        "every_days": document.scrub_days(),
+        "max_rate_mb": document.scrub_rate_mb(),
+        "repair": document.repairs_pages(),
+    });
     tree["overlap_flush"] = json!(document.wants_overlap());
     tree["replay_budget_ms"] =
         json!(document.replay_budget_ms.or(document.defaults.replay_budget_ms));

@@ -1,0 +1,384 @@
+//! Scrubs find what a bad disk has done, and nothing else. Repairs undo it.
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use quorate_e2e::binary::Binary;
+use quorate_e2e::damage::{Damage, PAGE, flush_pages, plant, read_page};
+use quorate_e2e::{Cluster, check, limits, local, postgres};
+use serde_json::{Value, json};
+
+use crate::common::ask;
+use crate::slots::session;
+
+const FAST: [&str; 3] = ["scrub", "--rate", "1000"];
+const ROWS: &str = "SELECT count(*) || ' ' || sum(v) FROM cold";
+
+/// Runs SQL as the superuser, and returns the first value.
+fn sql(cluster: &Cluster, sql: &str) -> Result<String> {
+    Ok(session(cluster, "n1")?.simple(sql)?.ok()?.value().unwrap_or_default())
+}
+
+/// A table that only the test touches. Each of its pages has changed once since `former`.
+struct Cold {
+    file: String,
+    former: Vec<Vec<u8>>,
+    rows: String,
+}
+
+impl Cold {
+    fn create(cluster: &Cluster) -> Result<Self> {
+        sql(
+            cluster,
+            "CREATE TABLE cold (id int PRIMARY KEY, v int, pad text) \
+             WITH (fillfactor = 40, autovacuum_enabled = false); \
+             INSERT INTO cold SELECT i, 0, repeat('x', 100) FROM generate_series(1, 1000) i; \
+             GRANT SELECT ON cold TO PUBLIC",
+        )?;
+        let file = sql(cluster, "SELECT pg_relation_filepath('cold')")?;
+        flush_pages(cluster)?;
+        let former = (0..10).map(|block| read_page(cluster, "n1", &file, block));
+        let former = former.collect::<Result<_>>()?;
+        sql(cluster, "UPDATE cold SET v = 1")?;
+        // A read that prunes a page or sets a hint sends an image, which would heal a standby.
+        cluster.wait_until(limits::REJOIN, "all pages are frozen", || {
+            sql(cluster, "VACUUM (FREEZE, INDEX_CLEANUP on) cold").ok()?;
+            let is_calm = "SELECT relallvisible = relpages FROM pg_class WHERE relname = 'cold'";
+            (sql(cluster, is_calm).ok()? == "t").then_some(())
+        })?;
+        let rows = sql(cluster, ROWS)?;
+        flush_pages(cluster)?;
+        Ok(Self { file, former, rows })
+    }
+
+    fn lose_write(&self, cluster: &Cluster, node: &str, block: u64) -> Result<()> {
+        let lost = Damage::LostWrite(self.former[block as usize].clone());
+        plant(cluster, node, &self.file, block, &lost)
+    }
+
+    /// Reads the rows from each node's files, and not from its buffers.
+    fn is_whole(&self, cluster: &Cluster) -> Result<()> {
+        cluster.command_until_done("n1", &["restart", "--rolling"])?;
+        cluster.wait_healthy()?;
+        for node in cluster.data_nodes_up() {
+            ensure!(local::one(&node.socket_dir(), ROWS)? == self.rows, "{}", node.name());
+        }
+        check::copies_equal(cluster)
+    }
+}
+
+/// The exit code of a scrub, and its tally.
+fn scrub(cluster: &Cluster) -> Result<(i32, Value)> {
+    let (status, said) = cluster.output("n1", &FAST)?;
+    let report = ask(cluster, "n1", "/api/scrub").context(said)?;
+    Ok((status.code().unwrap_or(-1), report["scrubs"]["last"]["scrub"]["tally"].clone()))
+}
+
+fn shows(cluster: &Cluster, text: &str) -> Result<()> {
+    cluster.wait_until(limits::REJOIN, &format!("the status has: {text}"), || {
+        cluster.output("n1", &["status"]).ok()?.1.contains(text).then_some(())
+    })
+}
+
+#[test]
+fn each_kind_of_damage_is_found_and_repaired_on_the_writer_and_on_standbys() -> Result<()> {
+    let cluster = Cluster::of(3).start()?;
+    cluster.apply("n1", "[scrub]\nrepair = false")?;
+    let cold = Cold::create(&cluster)?;
+    ensure!(cluster.says("n1", &FAST)?.contains("found that 3 copies of"));
+    shows(&cluster, "pages: a scrub")?;
+
+    let file = &cold.file;
+    let index = sql(&cluster, "SELECT pg_relation_filepath('cold_pkey')")?;
+    let size =
+        |file| anyhow::Ok(cluster.node("n1")?.data_dir().join(file).metadata()?.len() / PAGE);
+    cold.lose_write(&cluster, "n1", 1)?;
+    plant(&cluster, "n1", file, 2, &Damage::FlippedBit)?;
+    cold.lose_write(&cluster, "n2", 3)?;
+    plant(&cluster, "n2", file, 2, &Damage::ZeroedPage)?;
+    plant(&cluster, "n3", file, size(file)? - 2, &Damage::ShortenedFile)?;
+    fs::remove_file(cluster.node("n3")?.data_dir().join(&index))?;
+    let (code, tally) = scrub(&cluster)?;
+    let expected = json!({ "n1": 2, "n2": 2, "n3": 2 + size(&index)? });
+    ensure!(code == 3 && tally["damaged"] == expected, "{code}: {tally}");
+    shows(
+        &cluster,
+        &format!("outdated content on n1 in block 1 of file {file} (table public.cold"),
+    )?;
+    cluster.refuses("n1", &["review"], &["REFUTED", "copies of each page agree"])?;
+
+    cluster.refuses(
+        "n1",
+        &["repair", "--dry-run"],
+        &["n3 has a good copy", "3. Switch over to"],
+    )?;
+    ensure!(read_page(&cluster, "n2", file, 3)? == cold.former[3], "a dry run has repaired");
+    let done = cluster.command("n1", &["repair", "--yes"])?;
+    let last = &done["repairs"][2];
+    ensure!(
+        last["node"] == "n1" && last["result"]["replaced"].as_array().map(Vec::len) == Some(2),
+        "{done}"
+    );
+    let saved = std::path::Path::new(last["result"]["saved_in"].as_str().context("no directory")?);
+    ensure!(fs::read(saved.join(format!("{}.block-1", file.replace('/', "-"))))? == cold.former[1]);
+    ensure!(scrub(&cluster)?.0 == 0);
+    shows(&cluster, "a repair replaced 2 pages on n1")?;
+    ensure!(
+        cluster.says("n2", &["metrics"])?.contains("\nquorate_copies_agreed_timestamp_seconds 1")
+    );
+    cold.is_whole(&cluster)
+}
+
+/// Changes of all kinds of files, which the standbys see a moment later.
+const CHORES: [&str; 18] = [
+    "INSERT INTO mixed SELECT nextval('numbers'), ARRAY[g % 99], point(random(), random()), \
+     repeat(md5(g::text), g % 9) FROM generate_series(1, 1500) g",
+    "UPDATE mixed SET t = 'u' WHERE i % 7 = 0",
+    "CREATE TABLE brief AS SELECT generate_series(1, 9000)",
+    "REINDEX TABLE mixed",
+    "CREATE DATABASE other STRATEGY FILE_COPY",
+    "CREATE UNLOGGED TABLE loose AS SELECT point(g, g) AS p FROM generate_series(1, 9000) g",
+    "CREATE INDEX ON loose USING gist (p)",
+    "ALTER TABLE brief SET TABLESPACE far",
+    "SELECT count(*) FROM mixed",
+    "DELETE FROM mixed WHERE i > (SELECT max(i) - 1200 FROM mixed)",
+    "VACUUM mixed",
+    "ALTER TABLE loose SET LOGGED",
+    "VACUUM FULL pg_class",
+    "DROP TABLE brief, loose",
+    "CHECKPOINT",
+    "DROP DATABASE other",
+    "VACUUM FREEZE mixed",
+    "TRUNCATE kept; INSERT INTO kept SELECT generate_series(1, 5000)",
+];
+
+/// Readers set hints while a checkpoint writes the pages, so that only the standbys' LSNs advance.
+fn race_for_hints(cluster: &Cluster, round: usize) -> Result<()> {
+    let table = format!("hinted{}", round % 3);
+    let rows = "SELECT i, repeat('x', 900) FROM generate_series(1, 4000) i";
+    sql(cluster, &format!("DROP TABLE IF EXISTS {table}; CREATE TABLE {table} (i int, t text)"))?;
+    sql(cluster, &format!("INSERT INTO {table} {rows}"))?;
+    std::thread::scope(|scope| {
+        scope.spawn(|| sql(cluster, "CHECKPOINT"));
+        sql(cluster, &format!("SELECT count(*) FROM {table}")).map(drop)
+    })
+}
+
+#[test]
+#[ignore = "long, 1 min"]
+fn a_busy_healthy_cluster_raises_no_alarm() -> Result<()> {
+    let cluster = Cluster::of(3).start()?;
+    cluster.apply("n1", "[postgresql]\nallow_in_place_tablespaces = 'on'")?;
+    cluster.wait_until(limits::RECOVER, "a tablespace", || {
+        sql(&cluster, "CREATE TABLESPACE far LOCATION ''").ok()
+    })?;
+    sql(
+        &cluster,
+        "CREATE TABLE mixed (i int, a int[], p point, t text); CREATE SEQUENCE numbers; \
+         CREATE TABLE kept (i int) TABLESPACE far; CREATE INDEX ON mixed (i); \
+         CREATE INDEX ON mixed USING hash (i); CREATE INDEX ON mixed USING brin (i); \
+         CREATE INDEX ON mixed USING gin (a); CREATE INDEX ON mixed USING gist (p); \
+         CREATE INDEX ON mixed USING spgist (p)",
+    )?;
+    let is_over = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let chores = scope.spawn(|| {
+            let mut round = 0;
+            while !is_over.load(Ordering::Relaxed) {
+                CHORES.iter().try_for_each(|chore| sql(&cluster, chore).map(drop))?;
+                race_for_hints(&cluster, round)?;
+                round += 1;
+            }
+            anyhow::Ok(round)
+        });
+        let end = Instant::now() + Duration::from_secs(40);
+        let mut scrubs = Vec::new();
+        while Instant::now() < end && !chores.is_finished() {
+            scrubs.push(scrub(&cluster));
+        }
+        is_over.store(true, Ordering::Relaxed);
+        let rounds = chores.join().expect("the chores have panicked")?;
+        println!("{} scrubs, {rounds} rounds of chores", scrubs.len());
+        ensure!(rounds > 1 && scrubs.len() > 1);
+        for done in scrubs {
+            let (code, tally) = done?;
+            ensure!(code == 0 && tally["doubtful"] == 0, "{code}: {tally}");
+        }
+        Ok(())
+    })?;
+    let file = sql(&cluster, "SELECT pg_relation_filepath('kept')")?;
+    flush_pages(&cluster)?;
+    plant(&cluster, "n3", &file, 1, &Damage::ZeroedPage)?;
+    ensure!(scrub(&cluster)?.1["damaged"] == json!({ "n3": 1 }), "{file} is not read");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long, 1 min"]
+fn a_file_that_a_crash_has_left_behind_is_no_damage() -> Result<()> {
+    let cluster = Cluster::of(2).witness().start()?;
+    let cold = Cold::create(&cluster)?;
+    let data = cluster.node("n1")?.data_dir();
+    fs::copy(data.join(&cold.file), data.join("base/5/999999"))?;
+    let (code, tally) = scrub(&cluster)?;
+    ensure!(code == 0, "{tally}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long, 2 min"]
+fn a_scrub_keeps_its_rate_takes_no_lock_and_continues_on_the_next_writer() -> Result<()> {
+    let mut cluster = Cluster::of(3).start()?;
+    sql(
+        &cluster,
+        "CREATE TABLE big WITH (autovacuum_enabled = false) AS \
+         SELECT i, repeat('x', 900) FROM generate_series(1, 30000) i",
+    )?;
+    let file = sql(&cluster, "SELECT pg_relation_filepath('big')")?;
+    let total = scrub(&cluster)?.1["bytes"].as_u64().context("no size")?;
+    plant(&cluster, "n3", &file, 3700, &Damage::ZeroedPage)?;
+    let mut locker = session(&cluster, "n1")?;
+    locker.simple("BEGIN; LOCK big")?.ok()?;
+
+    let began = Instant::now();
+    let mut command = std::process::Command::new(cluster.binary().path());
+    let mut command =
+        command.args(["scrub", "--rate=1", "--dir"]).arg(cluster.node("n2")?.dir()).spawn()?;
+    let recorded =
+        cluster.wait_until(limits::REJOIN, "the scrub has recorded its progress", || {
+            let report = ask(&cluster, "n2", "/api/scrub")?;
+            report["scrubs"]["running"]["tally"]["bytes"].as_u64().filter(|bytes| *bytes > 0)
+        })?;
+    ensure!(recorded >> 20 <= began.elapsed().as_secs() + 1, "{recorded} bytes are too many");
+    cluster.kill_postmaster("n1")?;
+    let began = Instant::now();
+    ensure!(command.wait()?.code() == Some(3));
+    ensure!(began.elapsed().as_secs() < total >> 20, "it has begun again");
+    let report = ask(&cluster, "n2", "/api/scrub").context("no report")?;
+    let tally = &report["scrubs"]["last"]["scrub"]["tally"];
+    ensure!(tally["damaged"] == json!({ "n3": 1 }), "{tally}");
+    ensure!(tally["bytes"].as_u64().is_some_and(|it| it.abs_diff(total) < 1 << 20), "{tally}");
+    cluster.wait_healthy()?;
+
+    cluster.command_until_done("n2", &["repair", "--yes"])?;
+    let standby = cluster.others(&cluster.wait_writer()?).pop().context("no standby")?;
+    cluster.stop_quorate(&standby)?;
+    let asked = cluster.wait_writer()?;
+    let (status, said) = cluster.output(&asked, &FAST)?;
+    ensure!(status.code() == Some(4) && said.contains(&format!("it missed {standby}")), "{said}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long, 1 min, sabotage"]
+fn a_new_cluster_scrubs_and_repairs_by_itself_until_a_disk_fails_again() -> Result<()> {
+    let mut builder = Cluster::of(3).binary(Binary::find_sabotaged()?);
+    for node in ["n1", "n2", "n3"] {
+        builder = builder.env(node, "QUORATE_SABOTAGE", "hurried-scrubs");
+    }
+    let cluster = builder.start()?;
+    shows(&cluster, "found that 3 copies of")?;
+    let cold = Cold::create(&cluster)?;
+    cold.lose_write(&cluster, "n1", 4)?;
+    // A node's return from a crash calls for a scrub.
+    cluster.kill_postmaster("n3")?;
+    shows(&cluster, "a repair replaced 1 page on n1")?;
+    ensure!(cluster.wait_writer()? != "n1");
+    cluster.wait_healthy()?;
+
+    flush_pages(&cluster)?;
+    plant(&cluster, "n1", &cold.file, 5, &Damage::FlippedBit)?;
+    let damaged = read_page(&cluster, "n1", &cold.file, 5)?;
+    cluster.refuses("n1", &FAST, &["1 page on n1"])?;
+    shows(&cluster, "n1 needs a new disk, because it needed a repair less than 30 days ago")?;
+    ensure!(read_page(&cluster, "n1", &cold.file, 5)? == damaged);
+    cluster.command("n1", &["rebuild", "n1", "--yes"])?;
+    shows(&cluster, "All is well")?;
+    cold.is_whole(&cluster)
+}
+
+#[test]
+#[ignore = "long, 1 min"]
+fn without_a_good_copy_the_repair_names_what_may_help() -> Result<()> {
+    let cluster = Cluster::of(2).witness().start()?;
+    let cold = Cold::create(&cluster)?;
+    let index = sql(&cluster, "SELECT pg_relation_filepath('cold_pkey')")?;
+    for node in ["n1", "n2"] {
+        plant(&cluster, node, &index, 1, &Damage::FlippedBit)?;
+        plant(&cluster, node, &cold.file, 1, &Damage::FlippedBit)?;
+    }
+    cluster.refuses("n1", &FAST, &["2 pages on n1 and 2 pages on n2"])?;
+    let reindex = "REINDEX INDEX CONCURRENTLY public.cold_pkey;";
+    let advice =
+        ["no node has a good copy", reindex, "only a backup of your own can have the rows"];
+    cluster.refuses("n1", &["repair", "--yes"], &advice)?;
+    // The writer's buffers still have the table's page.
+    sql(&cluster, reindex)?;
+    let (status, said) = cluster.output("n1", &["repair", "--yes"])?;
+    ensure!(status.code() == Some(3) && !said.contains("cold_pkey"), "{said}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long, 1 min"]
+fn a_write_on_top_of_the_writers_outdated_page_is_reported() -> Result<()> {
+    let cluster = Cluster::of(2).witness().start()?;
+    let cold = Cold::create(&cluster)?;
+    cold.lose_write(&cluster, "n1", 1)?;
+    cluster.refuses("n1", &FAST, &["1 page on n1"])?;
+    shows(&cluster, "outdated content on n1")?;
+    cluster.refuses("n1", &["rebuild", "n2", "--yes"], &["the writer has damage in block 1"])?;
+    sql(&cluster, "UPDATE cold SET v = v + 1")?;
+    cluster.command("n1", &["repair", "--yes"])?;
+    shows(&cluster, "the writer has changed a page while it was outdated")?;
+    cluster.command("n1", &FAST)?;
+    shows(&cluster, "All is well")
+}
+
+#[test]
+#[ignore = "long, 1 min"]
+fn without_checksums_a_lost_write_is_only_reported() -> Result<()> {
+    let mut cluster = Cluster::of(2).witness().start()?;
+    let cold = Cold::create(&cluster)?;
+    cluster.command("n1", &["pause"])?;
+    for node in ["n2", "n1"] {
+        cluster.stop_quorate(node)?;
+        let mut disable = postgres::program("pg_checksums")?;
+        ensure!(
+            disable.arg("--disable").arg(cluster.node(node)?.data_dir()).output()?.status.success()
+        );
+    }
+    for node in ["n1", "n2"] {
+        cluster.restart(node)?;
+    }
+    cluster.command_until_done("n1", &["resume"])?;
+    cluster.wait_healthy()?;
+    flush_pages(&cluster)?;
+    cold.lose_write(&cluster, "n2", 1)?;
+    cluster.refuses("n1", &FAST, &["1 page on n2", "the pages have no checksums"])?;
+    cluster.refuses("n1", &["repair", "--yes"], &["no copy can be proved good"])?;
+    ensure!(read_page(&cluster, "n2", &cold.file, 1)? == cold.former[1]);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long, 1 min"]
+fn a_delayed_standby_checks_only_its_checksums() -> Result<()> {
+    let cluster = Cluster::of(3).start()?;
+    let cold = Cold::create(&cluster)?;
+    sql(&cluster, "CREATE TABLE gone AS SELECT generate_series(1, 5000)")?;
+    flush_pages(&cluster)?;
+    cluster.apply("n1", "min_copies = 1\n[nodes.n3]\nrole = 'delayed'\ndelay_ms = 3600000")?;
+    let socket = cluster.node("n3")?.socket_dir();
+    cluster.wait_until(limits::REJOIN, "n3 is delayed", || {
+        (local::one(&socket, "SHOW recovery_min_apply_delay").ok()? == "1h").then_some(())
+    })?;
+    sql(&cluster, "SELECT pg_current_xact_id()")?;
+    sql(&cluster, "DROP TABLE gone")?;
+    ensure!(cluster.says("n1", &FAST)?.contains("on delayed n3 it checked only checksums"));
+    plant(&cluster, "n3", &cold.file, 1, &Damage::FlippedBit)?;
+    cluster.refuses("n1", &FAST, &["1 page on n3"])?;
+    cluster.refuses("n1", &["repair", "--yes"], &["run `quorate rebuild n3`"])
+}

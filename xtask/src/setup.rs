@@ -293,27 +293,22 @@ fn debian_version(major: u32) -> Option<String> {
 
 /// The programs of conda-forge for a major or minor version.
 pub fn conda_version(version: impl std::fmt::Display) -> Result<String> {
-    let dir = conda_dir(&version);
-    if !Path::new(&dir).join("bin/initdb").exists() {
+    conda_server(&version, &conda_dir(&version), &[])
+}
+
+/// The programs of conda-forge's [`NEWER`], with pgvector.
+pub fn with_pgvector() -> Result<String> {
+    conda_server(NEWER, &conda_dir(format!("{NEWER}-pgvector")), &["pgvector"])
+}
+
+fn conda_server(version: impl std::fmt::Display, dir: &str, more: &[&str]) -> Result<String> {
+    if !Path::new(dir).join("bin/initdb").exists() {
         let remedy = format!("install micromamba, which downloads PostgreSQL {version}");
         require(on_path("micromamba"), &remedy)?;
         let package = format!("postgresql={version}");
-        run(
-            &[
-                "micromamba",
-                "create",
-                "-q",
-                "-y",
-                "--always-copy",
-                "-p",
-                &dir,
-                "-c",
-                "conda-forge",
-                &package,
-            ],
-            &[],
-        )?;
-        run(&["chmod", "-R", "a+rX", &dir], &[])?;
+        let create = ["micromamba", "create", "-q", "-y", "--always-copy", "-p", dir];
+        run(&[&create[..], &["-c", "conda-forge", &package], more].concat(), &[])?;
+        run(&["chmod", "-R", "a+rX", dir], &[])?;
     }
     Ok(format!("{dir}/bin"))
 }

@@ -24,6 +24,11 @@ pub fn pg18() -> Result<PathBuf> {
     path("pg18", "QUORATE_E2E_POSTGRES_NEW")
 }
 
+/// The programs of a PostgreSQL that has pgvector.
+pub fn pgvector() -> Result<PathBuf> {
+    path("pgvector", "QUORATE_E2E_PGVECTOR_BIN")
+}
+
 /// The major version of [`pg18`], to which tests upgrade.
 pub fn new_major() -> Result<&'static str> {
     static MAJOR: OnceLock<String> = OnceLock::new();

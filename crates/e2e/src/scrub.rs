@@ -1,10 +1,13 @@
 //! Runs `quorate scrub`, and reads its result.
 
+mod repeated;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use anyhow::{Context, Result, ensure};
+pub use repeated::Scrubs;
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -34,6 +34,7 @@ const WORDS: &[(&str, u32, Supplier)] = &[
     ("pg19", 1, |_| named("QUORATE_E2E_POSTGRES_19", setup::other_version(NEWEST)?)),
     ("pg-minors", 1, minor_versions),
     ("pg-old", 0, |run| named("QUORATE_E2E_POSTGRES_OLD", setup::older_version(run.postgres)?)),
+    ("pgvector", 1, |_| named("QUORATE_E2E_PGVECTOR_BIN", setup::with_pgvector()?)),
     ("promtool", 0, promtool),
     ("psycopg", 0, psycopg),
     ("regress", 0, regress),

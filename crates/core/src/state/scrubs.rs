@@ -79,3 +79,38 @@ impl State {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn running() -> State {
+        let mut state = State::default();
+        let begin = ScrubChange::Begin { is_requested: true, rate_mb: None };
+        state.change_scrubs(5, &begin).unwrap();
+        state
+    }
+
+    fn end(term: Term, missed: &[&str]) -> ScrubChange {
+        let nodes = ["n1", "n2", "n3"].map(|name| name.parse().unwrap()).to_vec();
+        let missed = missed.iter().map(|name| (name.parse().unwrap(), String::new())).collect();
+        let tally = Tally { nodes, missed, ..Tally::default() };
+        ScrubChange::Advance { term, number: 1, tally, is_done: true }
+    }
+
+    #[test]
+    fn the_judgement_of_an_earlier_term_does_not_count() {
+        let mut state = running();
+        state.authority.term = Term(2);
+        assert!(state.change_scrubs(9, &end(Term(1), &[])).is_err());
+        state.change_scrubs(9, &end(Term(2), &[])).unwrap();
+        assert_eq!(state.scrubs.agreed_at, Some(5));
+    }
+
+    #[test]
+    fn the_copies_have_agreed_only_if_the_scrub_has_read_all_of_them() {
+        let mut state = running();
+        state.change_scrubs(9, &end(state.authority.term, &["n3"])).unwrap();
+        assert!(state.scrubs.last.is_some() && state.scrubs.agreed_at.is_none());
+    }
+}

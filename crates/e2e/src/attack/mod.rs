@@ -20,6 +20,7 @@ use anyhow::{Context, Result};
 use crate::cluster::{FileSystem, Node};
 use crate::lived_in::{self, LivedIn};
 use crate::random::Random;
+use crate::scrub::Scrubs;
 use crate::slowness::Slowness;
 use crate::{Builder, Cluster, limits};
 
@@ -31,7 +32,6 @@ pub mod nemesis;
 mod prepared;
 pub mod recorder;
 pub mod round;
-mod scrubs;
 pub mod verdict;
 pub mod workloads;
 
@@ -39,7 +39,6 @@ pub use drivers::Driver;
 use features::Features;
 pub use nemesis::Nemesis;
 pub use round::{Outcome, Plan};
-use scrubs::Scrubs;
 pub use verdict::Verdict;
 pub use workloads::Kind;
 

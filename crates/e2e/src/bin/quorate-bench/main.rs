@@ -19,6 +19,7 @@ mod idle;
 mod lag;
 mod load;
 mod regions;
+mod scrub;
 mod shards;
 mod size;
 mod streams;
@@ -94,6 +95,8 @@ pub(crate) enum Bench {
     },
     /// What a scraper and the page "Database" add to an idle writer with many databases or tables.
     Watch(watch::Options),
+    /// Processor time and traffic of a scrub, its effect on TPC-B, and the pause of a writer's repair.
+    Scrub(scrub::Options),
     /// Failovers (there should be none) while all processors are busy.
     CpuLoad {
         #[command(flatten)]
@@ -158,6 +161,7 @@ fn main() -> Result<()> {
             let peer = peer.map(Binary::at).transpose()?;
             idle::run(&build, &build.binary()?, peer.as_ref(), Duration::from_secs(seconds))
         }
+        Bench::Scrub(options) => scrub::run(&options),
         Bench::Watch(options) => watch::run(&options),
         Bench::CpuLoad { build, minutes } => {
             load::busy(&build, &build.binary()?, Duration::from_secs(60 * minutes))

@@ -1,5 +1,5 @@
-//! Scrubs that follow one another during a round. No fault damages a page then, so each finding is a
-//! false alarm, or a wrong patch or copy.
+//! Scrubs that follow one another while nothing damages a page. So each finding is a false alarm, or a
+//! wrong patch or copy.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,14 +14,15 @@ use crate::{Cluster, limits};
 /// What a node logs when a page enters its list. The log also has the scrubs whose command has failed.
 const FOUND: &str = "found damaged pages on this node";
 
-/// The scrubs of one round.
-pub(super) struct Scrubs {
+/// Scrubs in the background.
+pub struct Scrubs {
     is_over: Arc<AtomicBool>,
     thread: JoinHandle<Result<Vec<Tally>>>,
 }
 
 impl Scrubs {
-    pub(super) fn start(cluster: &Cluster) -> Self {
+    /// Begins the first one.
+    pub fn start(cluster: &Cluster) -> Self {
         let is_over = Arc::new(AtomicBool::new(false));
         let program = cluster.binary().path().to_owned();
         let dirs: Vec<PathBuf> = cluster.nodes().iter().map(|node| node.dir().to_owned()).collect();
@@ -29,7 +30,8 @@ impl Scrubs {
         Self { is_over, thread: std::thread::spawn(move || repeat(&program, &dirs, &end)) }
     }
 
-    pub(super) fn finish(self, cluster: &Cluster) -> Result<()> {
+    /// Fails unless a scrub has ended, and none has found anything.
+    pub fn finish(self, cluster: &Cluster) -> Result<()> {
         self.is_over.store(true, Ordering::Relaxed);
         let tallies = self.thread.join().map_err(|_| anyhow!("the scrubs have panicked"))??;
         let whole = tallies.iter().filter(|tally| tally.missed.is_empty()).count();

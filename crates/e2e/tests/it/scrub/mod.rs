@@ -1,8 +1,9 @@
 //! Scrubs find what a bad disk has done, and nothing else. Repairs undo it.
 
+mod healthy;
+
 use std::fs;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::binary::Binary;
@@ -129,102 +130,6 @@ fn each_kind_of_damage_is_found_and_repaired_on_the_writer_and_on_standbys() -> 
         cluster.says("n2", &["metrics"])?.contains("\nquorate_copies_agreed_timestamp_seconds 1")
     );
     cold.is_whole(&cluster)
-}
-
-/// Changes of all kinds of files, which the standbys see a moment later.
-const CHORES: [&str; 18] = [
-    "INSERT INTO mixed SELECT nextval('numbers'), ARRAY[g % 99], point(random(), random()), \
-     repeat(md5(g::text), g % 9) FROM generate_series(1, 1500) g",
-    "UPDATE mixed SET t = 'u' WHERE i % 7 = 0",
-    "CREATE TABLE brief AS SELECT generate_series(1, 9000)",
-    "REINDEX TABLE mixed",
-    "CREATE DATABASE other STRATEGY FILE_COPY",
-    "CREATE UNLOGGED TABLE loose AS SELECT point(g, g) AS p FROM generate_series(1, 9000) g",
-    "CREATE INDEX ON loose USING gist (p)",
-    "ALTER TABLE brief SET TABLESPACE far",
-    "SELECT count(*) FROM mixed",
-    "DELETE FROM mixed WHERE i > (SELECT max(i) - 1200 FROM mixed)",
-    "VACUUM mixed",
-    "ALTER TABLE loose SET LOGGED",
-    "VACUUM FULL pg_class",
-    "DROP TABLE brief, loose",
-    "CHECKPOINT",
-    "DROP DATABASE other",
-    "VACUUM FREEZE mixed",
-    "TRUNCATE kept; INSERT INTO kept SELECT generate_series(1, 5000)",
-];
-
-/// Readers set hints while a checkpoint writes the pages, so that only the standbys' LSNs advance.
-fn race_for_hints(cluster: &Cluster, round: usize) -> Result<()> {
-    let table = format!("hinted{}", round % 3);
-    let rows = "SELECT i, repeat('x', 900) FROM generate_series(1, 4000) i";
-    sql(cluster, &format!("DROP TABLE IF EXISTS {table}; CREATE TABLE {table} (i int, t text)"))?;
-    sql(cluster, &format!("INSERT INTO {table} {rows}"))?;
-    std::thread::scope(|scope| {
-        scope.spawn(|| sql(cluster, "CHECKPOINT"));
-        sql(cluster, &format!("SELECT count(*) FROM {table}")).map(drop)
-    })
-}
-
-#[test]
-#[ignore = "long, 1 min"]
-fn a_busy_healthy_cluster_raises_no_alarm() -> Result<()> {
-    let cluster = Cluster::of(3).start()?;
-    cluster.apply("n1", "[postgresql]\nallow_in_place_tablespaces = 'on'")?;
-    cluster.wait_until(limits::RECOVER, "a tablespace", || {
-        sql(&cluster, "CREATE TABLESPACE far LOCATION ''").ok()
-    })?;
-    sql(
-        &cluster,
-        "CREATE TABLE mixed (i int, a int[], p point, t text); CREATE SEQUENCE numbers; \
-         CREATE TABLE kept (i int) TABLESPACE far; CREATE INDEX ON mixed (i); \
-         CREATE INDEX ON mixed USING hash (i); CREATE INDEX ON mixed USING brin (i); \
-         CREATE INDEX ON mixed USING gin (a); CREATE INDEX ON mixed USING gist (p); \
-         CREATE INDEX ON mixed USING spgist (p)",
-    )?;
-    let is_over = AtomicBool::new(false);
-    std::thread::scope(|scope| {
-        let chores = scope.spawn(|| {
-            let mut round = 0;
-            while !is_over.load(Ordering::Relaxed) {
-                CHORES.iter().try_for_each(|chore| sql(&cluster, chore).map(drop))?;
-                race_for_hints(&cluster, round)?;
-                round += 1;
-            }
-            anyhow::Ok(round)
-        });
-        let end = Instant::now() + Duration::from_secs(40);
-        let mut scrubs = Vec::new();
-        while Instant::now() < end && !chores.is_finished() {
-            scrubs.push(scrub(&cluster));
-        }
-        is_over.store(true, Ordering::Relaxed);
-        let rounds = chores.join().expect("the chores have panicked")?;
-        println!("{} scrubs, {rounds} rounds of chores", scrubs.len());
-        ensure!(rounds > 1 && scrubs.len() > 1);
-        for done in scrubs {
-            let (code, tally) = done?;
-            ensure!(code == 0 && tally["doubtful"] == 0, "{code}: {tally}");
-        }
-        Ok(())
-    })?;
-    let file = sql(&cluster, "SELECT pg_relation_filepath('kept')")?;
-    flush_pages(&cluster)?;
-    plant(&cluster, "n3", &file, 1, &Damage::ZeroedPage)?;
-    ensure!(scrub(&cluster)?.1["damaged"] == json!({ "n3": 1 }), "{file} is not read");
-    Ok(())
-}
-
-#[test]
-#[ignore = "long, 1 min"]
-fn a_file_that_a_crash_has_left_behind_is_no_damage() -> Result<()> {
-    let cluster = Cluster::of(2).witness().start()?;
-    let cold = Cold::create(&cluster)?;
-    let data = cluster.node("n1")?.data_dir();
-    fs::copy(data.join(&cold.file), data.join("base/5/999999"))?;
-    let (code, tally) = scrub(&cluster)?;
-    ensure!(code == 0, "{tally}");
-    Ok(())
 }
 
 #[test]
@@ -381,4 +286,26 @@ fn a_delayed_standby_checks_only_its_checksums() -> Result<()> {
     plant(&cluster, "n3", &cold.file, 1, &Damage::FlippedBit)?;
     cluster.refuses("n1", &FAST, &["1 page on n3"])?;
     cluster.refuses("n1", &["repair", "--yes"], &["run `quorate rebuild n3`"])
+}
+
+#[test]
+#[ignore = "long, 2 min"]
+fn a_table_above_1_gb_is_compared_and_repaired_in_each_of_its_files() -> Result<()> {
+    let cluster = Cluster::of(2).witness().below(&std::env::temp_dir()).start()?;
+    // Each row gets a page of its own.
+    let options = "fillfactor = 10, autovacuum_enabled = false";
+    sql(&cluster, &format!("CREATE TABLE big (i int, pad text) WITH ({options})"))?;
+    for _ in 0..14 {
+        sql(&cluster, "INSERT INTO big SELECT generate_series(1, 10000), repeat('x', 500)")?;
+    }
+    let second = sql(&cluster, "SELECT pg_relation_filepath('big')")? + ".1";
+    let (code, tally) = scrub(&cluster)?;
+    ensure!(code == 0 && tally["bytes"].as_u64() > Some(1 << 30), "{tally}");
+    let good = read_page(&cluster, "n1", &second, 7)?;
+    plant(&cluster, "n2", &second, 7, &Damage::FlippedBit)?;
+    plant(&cluster, "n2", &second, 8, &Damage::ZeroedPage)?;
+    cluster.refuses("n1", &FAST, &["2 pages on n2"])?;
+    cluster.command("n1", &["repair", "--yes"])?;
+    ensure!(read_page(&cluster, "n2", &second, 7)? == good && scrub(&cluster)?.0 == 0);
+    Ok(())
 }

@@ -191,6 +191,15 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_that_is_on_its_own_nodes_list_is_no_source() {
+        let all = &copies(&[flipped(50), intact(50)]);
+        let listed_on = &BTreeSet::from([node(0), node(1)]);
+        let seen =
+            Evidence { before: all, after: all, redo: Lsn(REDO), is_complete: true, listed_on };
+        assert_eq!(remedy(node(0), Flaw::Checksum, &seen), Remedy::NoGoodCopy);
+    }
+
+    #[test]
     fn a_page_that_changes_is_left_alone() {
         assert_eq!(steady(&[flipped(50), intact(50), intact(REDO + 1)]), Remedy::Later);
         let after = [flipped(50), intact(50)];

@@ -110,7 +110,7 @@ fn as_before(cluster: &Cluster, writer: &str) -> Result<()> {
 }
 
 /// A node's answer to a request at its control socket.
-fn request(cluster: &Cluster, node: &str, path: &str, body: &str) -> Result<String> {
+pub(crate) fn request(cluster: &Cluster, node: &str, path: &str, body: &str) -> Result<String> {
     let mut socket = UnixStream::connect(cluster.node(node)?.dir().join("control.sock"))?;
     socket.set_read_timeout(Some(limits::RECOVER))?;
     write!(

@@ -309,3 +309,21 @@ fn a_table_above_1_gb_is_compared_and_repaired_in_each_of_its_files() -> Result<
     ensure!(read_page(&cluster, "n2", &second, 7)? == good && scrub(&cluster)?.0 == 0);
     Ok(())
 }
+
+#[test]
+#[ignore = "long"]
+fn a_standby_replaces_pages_only_in_the_writers_term_and_after_its_replay() -> Result<()> {
+    let cluster = Cluster::of(3).start()?;
+    local::pause_replay(&cluster.node("n2")?.socket_dir())?;
+    let term = cluster.term();
+    for (node, term, why) in [
+        ("n2", term, "its replay is paused"),
+        ("n2", term + 1, "the writer is changing"),
+        ("n1", term, "it is no standby"),
+    ] {
+        let body = json!({ "term": term, "redo": "0/1", "replayed": "FF/0", "pages": [] });
+        let said = crate::drills::request(&cluster, node, "/api/repair/pages", &body.to_string())?;
+        ensure!(said.contains(why), "{said}");
+    }
+    Ok(())
+}

@@ -72,6 +72,10 @@ async fn a_page_is_replaced_only_by_a_good_one_and_only_after_a_clean_stop() {
     it.stop().await;
     let bad = PageRepair { good: it.repair.damaged.1.clone(), ..it.repair.clone() };
     it.replace(&bad).await.expect_err("the copy is damaged");
+    let (all, saved) = (vec![it.repair.clone()], it.root.path().join("saved"));
+    let early = it.standby.transfers.replace_pages(Lsn(it.redo.0 + 8), all, saved).await;
+    let early = early.expect_err("the standby has not reached that checkpoint").to_string();
+    assert!(early.contains("after the checkpoint"), "{early}");
     let mut other = it.repair.clone();
     other.damaged.1[6000] ^= 1;
     assert_eq!(it.replace(&other).await.unwrap(), 0, "the bytes are other ones");

@@ -12,7 +12,20 @@ use zstd::stream::write;
 use crate::limits::{CHUNK, FRAME_BYTES, ZSTD_LEVEL};
 use crate::{Error, Store, StoreError, Upload};
 
-type Encoder = write::Encoder<'static, Box<dyn Upload>>;
+type Encoder = write::Encoder<'static, Counted>;
+
+/// An upload, and the bytes that it has got.
+struct Counted(Box<dyn Upload>, u64);
+
+impl Write for Counted {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write(bytes).inspect(|written| self.1 += *written as u64)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
 
 /// Compresses into a new object. Dropping it unfinished stores nothing.
 pub(crate) struct Packer {
@@ -32,7 +45,9 @@ impl Packer {
     /// For content of about this size.
     pub(crate) fn of(store: &dyn Store, name: &str, bytes: u64) -> Result<Self, Error> {
         let place = store.place(name);
-        let encoder = Some(begin_frame(store.upload_of(name, bytes)?).map_err(unwritten(&place))?);
+        let encoder = Some(
+            begin_frame(Counted(store.upload_of(name, bytes)?, 0)).map_err(unwritten(&place))?,
+        );
         Ok(Self { encoder, place, in_frame: 0, frame_bytes: u64::MAX })
     }
 
@@ -55,16 +70,24 @@ impl Packer {
 
     /// Makes the object durable; returns the bytes that it takes.
     pub(crate) fn finish(mut self) -> Result<u64, Error> {
-        Ok(self.end_frame().map_err(unwritten(&self.place))?.finish()?)
+        Ok(self.end_frame().map_err(unwritten(&self.place))?.0.finish()?)
     }
 
-    fn end_frame(&mut self) -> io::Result<Box<dyn Upload>> {
+    /// Begins a frame here. Returns its position in the compressed bytes.
+    pub(crate) fn next_frame(&mut self) -> Result<u64, Error> {
+        let upload = self.end_frame().map_err(unwritten(&self.place))?;
+        let stored = upload.1;
+        self.encoder = Some(begin_frame(upload).map_err(unwritten(&self.place))?);
+        Ok(stored)
+    }
+
+    fn end_frame(&mut self) -> io::Result<Counted> {
         self.in_frame = 0;
         self.encoder.take().ok_or(io::ErrorKind::BrokenPipe)?.finish()
     }
 }
 
-fn begin_frame(upload: Box<dyn Upload>) -> io::Result<Encoder> {
+fn begin_frame(upload: Counted) -> io::Result<Encoder> {
     let mut encoder = Encoder::new(upload, ZSTD_LEVEL)?;
     encoder.include_checksum(true)?;
     Ok(encoder)

@@ -4,7 +4,7 @@
 //! it sends them. So the manifest determines the next archive, and both are read side by side.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -15,7 +15,9 @@ use quorate_core::backup::{BackupRecord, Object};
 use tar::{Archive, Entry, EntryType};
 
 use crate::codec::{Offset, Unpacker};
+use crate::index::{Index, relation_of};
 use crate::journal::{Done, Mark};
+use crate::large_files::LargeFile;
 use crate::limits::{CHUNK, WRITE_BACK_BYTES};
 use crate::listing::plain_name;
 use crate::manifest::{Listed, Manifest};
@@ -33,7 +35,7 @@ pub(crate) const BASE: &str = "base.tar.zst";
 pub(crate) const TAR: &str = ".tar.zst";
 
 /// Entries of a tar file begin at multiples of this.
-const TAR_BLOCK: u64 = 512;
+pub(crate) const TAR_BLOCK: u64 = 512;
 
 /// Totals of the files that were read.
 #[derive(Debug, Clone, Copy, Default)]
@@ -48,6 +50,8 @@ pub(crate) struct Contents<'a, 'b, S> {
     manifest: Manifest,
     /// Where the files go; `None`: nowhere, they are only checked.
     target: Option<&'a mut Target<'b>>,
+    /// Empty unless the target leaves files out.
+    large: BTreeMap<String, Vec<LargeFile>>,
     counted: Counted,
     /// Receives the bytes read so far, and the total.
     progress: S,
@@ -70,8 +74,10 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
         };
         let copy = target.as_mut().map(|target| target.manifest()).transpose()?;
         let manifest = Manifest::open(store, &part(backup, MANIFEST), copy)?;
+        let is_partial = target.as_ref().is_some_and(|it| !it.into.left_out.relations().is_empty());
+        let large = if is_partial { Index::of(store, backup).large } else { BTreeMap::new() };
         let mut this =
-            Self { store, backup, manifest, target, counted: Counted::default(), progress };
+            Self { store, backup, manifest, target, large, counted: Counted::default(), progress };
         let archives = backup.files.keys().filter(|name| name.ends_with(TAR));
         let mut archives: BTreeSet<&str> = archives.map(String::as_str).collect();
         if let Some(mark) = done.mark {
@@ -119,6 +125,42 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
     }
 
     fn unpack_from(&mut self, start: &Mark) -> Result<(), Error> {
+        let mut next = self.read_entries(start)?;
+        while let Some(frame) = next {
+            next = self.read_entries(&Mark { frame, entry: frame.content, ..start.clone() })?;
+        }
+        Ok(())
+    }
+
+    fn is_left_out(&self, full: &str) -> bool {
+        let left_out = self.target.as_ref().map(|target| target.into.left_out.relations());
+        left_out.is_some_and(|all| {
+            !all.is_empty() && relation_of(full).is_some_and(|it| all.contains(&it))
+        })
+    }
+
+    /// Passes over the large files from this position on that are left out. Returns the frame after them.
+    fn skip(&mut self, archive: &str, mut at: u64) -> Result<Option<Offset>, Error> {
+        let mut after = None;
+        loop {
+            let all = self.large.get(archive).map_or(&[][..], Vec::as_slice);
+            let Ok(index) = all.binary_search_by_key(&at, |file| file.begin) else {
+                return Ok(after);
+            };
+            let (full, frame) = (full_path(archive, &all[index].path), all[index].after);
+            let is_next =
+                self.manifest.peek().is_some_and(|listed| listed.path == Path::new(&full));
+            if !is_next || !self.is_left_out(&full) {
+                return Ok(after);
+            }
+            self.counted.bytes += self.manifest.take()?.map_or(0, |listed| listed.size);
+            self.counted.files += 1;
+            (at, after) = (frame.content, Some(frame));
+        }
+    }
+
+    /// Reads up to the end of the tar file, or to a large file that is left out. Returns where to go on.
+    fn read_entries(&mut self, start: &Mark) -> Result<Option<Offset>, Error> {
         let archive = start.archive.as_str();
         let space = archive.strip_suffix(TAR).filter(|_| archive != BASE);
         let mut content = Unpacker::at_frame(self.store, &part(self.backup, archive), start.frame)?;
@@ -159,9 +201,12 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
                 let (files, entry) = (self.counted.files, end.next_multiple_of(TAR_BLOCK));
                 self.mark(Mark { archive: archive.to_owned(), files, frame: marked, entry })?;
             }
+            if let Some(after) = self.skip(archive, end.next_multiple_of(TAR_BLOCK))? {
+                return Ok(Some(after));
+            }
         }
         // A checksum is verified only at its frame's end.
-        io::copy(&mut tar.into_inner(), &mut io::sink()).map(drop).map_err(failed)
+        io::copy(&mut tar.into_inner(), &mut io::sink()).map(|_| None).map_err(failed)
     }
 
     /// Whether a tablespace begins there. `pg_tblspc` has a link for each, or a directory for one that was
@@ -187,9 +232,10 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
             let reason = format!("{} is not where the manifest lists it", full.display());
             return Err(self.damaged(archive, reason));
         };
+        let is_left_out = self.is_left_out(&full.to_string_lossy());
         let mut out = match &mut self.target {
-            Some(target) => Some(target.file(space, path, mode)?),
-            None => None,
+            Some(target) if !is_left_out => Some(target.file(space, path, mode)?),
+            Some(_) | None => None,
         };
         let (mut sum, mut bytes, mut buf) = (0, 0, vec![0; CHUNK]);
         loop {
@@ -264,6 +310,15 @@ fn locate<'a>(backup: &BackupRecord, path: &'a Path) -> (Option<&'a str>, &'a Pa
         Some((Some(oid), names.as_path()))
     };
     within().unwrap_or((None, path))
+}
+
+/// The path in the data directory of an entry of this tar file.
+pub(crate) fn full_path(archive: &str, path: &str) -> String {
+    let path = path.strip_prefix("./").unwrap_or(path);
+    match archive.strip_suffix(TAR).filter(|_| archive != BASE) {
+        Some(oid) => format!("pg_tblspc/{oid}/{path}"),
+        None => path.to_owned(),
+    }
 }
 
 fn is_link_of_tablespace(path: &Path) -> bool {

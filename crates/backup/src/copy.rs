@@ -23,17 +23,19 @@ use quorate_replication::local_connection::Connection;
 use quorate_wire::backend::{COPY_DATA, DATA_ROW, Fields, NOTICE, READY};
 use quorate_wire::frame::{Message, take_cstr};
 use quorate_wire::replication::text_columns;
-use tokio::sync::{mpsc, oneshot};
 
-use crate::codec::Packer;
 use crate::contents::{BASE, MANIFEST, TAR};
 use crate::incremental::upload_manifest;
-use crate::limits::{BAD_PAGES_MAX, MESSAGES_QUEUED, NICE, SERVER_SILENT_MAX};
+use crate::index::{INDEX, Index, TableFiles};
+use crate::large_files::LargeFile;
+use crate::limits::{BAD_PAGES_MAX, SERVER_SILENT_MAX};
 use crate::listing::{json, plain_name, to_json};
 use crate::verify::history_of;
 use crate::{Error, Store, StoreError, apart, listing, own_listing, readme};
+use files::{Files, Stored};
 use request::{Request, check_sizes, command};
 
+mod files;
 mod request;
 
 const DOING: &str = "copying the local data directory";
@@ -66,6 +68,7 @@ pub struct Copied {
     store: Arc<dyn Store>,
     record: BackupRecord,
     why_full: Option<String>,
+    large: BTreeMap<String, Vec<LargeFile>>,
 }
 
 /// Copies the server behind a socket into the archive. `progress` receives the bytes copied so far,
@@ -139,6 +142,16 @@ impl Copied {
         self.record.stored += files.values().sum::<u64>();
         self.record.files.extend(files);
         self
+    }
+
+    /// Stores the backup's index, with which a restore can leave some of these tables out.
+    ///
+    /// # Errors
+    /// [`Error::Store`].
+    pub fn with_index(mut self, tables: Vec<TableFiles>) -> Result<Self, Error> {
+        let index = Index { tables, large: std::mem::take(&mut self.large) };
+        let bytes = index.store(&*self.store, self.record.id)?;
+        Ok(self.with_files([(INDEX.to_owned(), bytes)].into()))
     }
 
     /// Writes the backup's record, which makes it count.
@@ -245,7 +258,7 @@ async fn receive(
         answer => answer,
     };
     let files = files.end(answer.is_ok()).await;
-    let (answer, files) = (answer?, files?);
+    let (answer, Stored { files, large }) = (answer?, files?);
     let (Some((from, _)), Some((to, timeline))) = (answer.begin, answer.end) else {
         return Err(unexpected(READY));
     };
@@ -269,7 +282,7 @@ async fn receive(
         checksums,
         encrypted_to: None,
     };
-    Ok(Copied { store, record, why_full })
+    Ok(Copied { store, record, why_full, large })
 }
 
 /// Sends the command, and reads where the backup begins and its tablespaces. PostgreSQL rejects an
@@ -428,75 +441,6 @@ impl Part {
         match self {
             Self::Data(data) => data.len() as u64,
             Self::Begin(_) | Self::Progress | Self::End => 0,
-        }
-    }
-}
-
-/// The thread that compresses and stores. It ends, and leaves no unfinished file, when this is dropped.
-struct Files {
-    parts: mpsc::Sender<Part>,
-    result: oneshot::Receiver<Result<BTreeMap<String, u64>, Error>>,
-}
-
-impl Files {
-    fn begin(
-        store: Arc<dyn Store>,
-        id: BackupId,
-        sizes: BTreeMap<String, u64>,
-    ) -> Result<Self, Error> {
-        let (parts, received) = mpsc::channel(MESSAGES_QUEUED);
-        let (done, result) = oneshot::channel();
-        let run = move || {
-            let own = rustix::thread::gettid();
-            // The server has priority. The backup also works if this call fails.
-            let _ = rustix::process::setpriority_process(Some(own), NICE);
-            let _ = done.send(store_files(&*store, id, &sizes, received));
-        };
-        let thread = std::thread::Builder::new().name("quorate-backup".to_owned()).spawn(run);
-        thread.map_err(Error::io("start a thread for", Path::new("the backup")))?;
-        Ok(Self { parts, result })
-    }
-
-    /// Waits until the thread has ended. If all parts were sent, returns the files with the bytes that they
-    /// take.
-    async fn end(self, is_whole: bool) -> Result<BTreeMap<String, u64>, Error> {
-        if is_whole {
-            let _ = self.parts.send(Part::End).await;
-        }
-        drop(self.parts);
-        self.result.await.map_err(|_| ended())?
-    }
-}
-
-fn ended() -> Error {
-    let why = std::io::Error::other("the thread ended");
-    Error::io("store", Path::new("the backup"))(why)
-}
-
-fn store_files(
-    store: &dyn Store,
-    id: BackupId,
-    sizes: &BTreeMap<String, u64>,
-    mut parts: mpsc::Receiver<Part>,
-) -> Result<BTreeMap<String, u64>, Error> {
-    let mut files = BTreeMap::new();
-    let mut open: Option<(String, Packer)> = None;
-    loop {
-        // Without an end the copy was given up.
-        let part = parts.blocking_recv().ok_or_else(ended)?;
-        match (part, &mut open) {
-            (Part::Data(data), Some((_, packer))) => packer.write(&data)?,
-            (Part::Data(_), None) => return Err(unexpected(COPY_DATA)),
-            (Part::Progress, _) => {}
-            (part @ (Part::Begin(_) | Part::End), _) => {
-                if let Some((file, packer)) = open.take() {
-                    files.insert(file, packer.finish()?);
-                }
-                let Part::Begin(file) = part else { return Ok(files) };
-                let name = plain_name(&Object::Part { backup: id, file: file.clone() });
-                let packer = Packer::of(store, &name, sizes.get(&file).copied().unwrap_or(0))?;
-                open = Some((file, packer.in_frames()));
-            }
         }
     }
 }

@@ -16,7 +16,7 @@ use std::thread;
 
 use quorate_core::Lsn;
 use quorate_core::backup::{Lineage, Listing, Object, Segment, Wal};
-use quorate_wal::Patch;
+use quorate_wal::{LeftOut, Patch};
 use rustix::fs::OFlags;
 
 use crate::archived;
@@ -42,6 +42,9 @@ pub struct Feeder {
     /// Objects that begin here or later are not needed. This host may lack their key.
     end: Lsn,
     patches: Vec<Patch>,
+    left_out: Arc<LeftOut>,
+    /// Whether no byte from `end` on is placed.
+    is_held: bool,
 }
 
 /// The WAL that a server can replay so far.
@@ -82,6 +85,8 @@ impl Feeder {
             until: from,
             end: Lsn(u64::MAX),
             patches: Vec::new(),
+            left_out: Arc::default(),
+            is_held: false,
         };
         this.place_histories()?;
         Ok(this)
@@ -90,7 +95,8 @@ impl Feeder {
     /// Places only the WAL that a plan replays, with the plan's changes.
     #[must_use]
     pub fn for_plan(self, plan: &Plan) -> Self {
-        Self { end: plan.stop.end, patches: plan.patches.clone(), ..self }
+        let (patches, left_out) = (plan.patches.clone(), Arc::clone(&plan.left_out));
+        Self { end: plan.stop.end, patches, left_out, is_held: plan.is_held, ..self }
     }
 
     /// Places WAL until enough lies ahead of `replayed`, the server's replay position.
@@ -156,9 +162,25 @@ impl Feeder {
                 let written = file.write_all_at(&[patch.byte], patch.at.0 - begin);
                 written.map_err(Error::io("write", path))?;
             }
+            if self.is_held {
+                bytes = bytes.min(self.end.0.saturating_sub(begin));
+                file.set_len(bytes).map_err(Error::io("write", path))?;
+            }
+            self.blank(file, Lsn(begin), bytes).map_err(Error::io("write", path))?;
             file.set_len(self.segment_bytes).map_err(Error::io("write", path))
         })?;
         Ok(bytes)
+    }
+
+    /// Takes the effect from the records of left-out relations.
+    fn blank(&self, file: &File, begin: Lsn, length: u64) -> std::io::Result<()> {
+        if self.left_out.relations().is_empty() {
+            return Ok(());
+        }
+        let mut bytes = vec![0; length as usize];
+        file.read_exact_at(&mut bytes, 0)?;
+        self.left_out.blank(&mut bytes, begin, self.segment_bytes);
+        file.write_all_at(&bytes, 0)
     }
 
     /// PostgreSQL reads the history of its own timeline. A promotion takes the number after the
@@ -195,7 +217,12 @@ impl Feeder {
             Err(e) if e.kind() != ErrorKind::NotFound => return Err(Error::io("write", &path)(e)),
             _ => {}
         }
-        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&unfinished);
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&unfinished);
         let mut file = file.map_err(Error::io("write", &path))?;
         let filled = fill(&mut file, &path).and_then(|()| {
             let give = self.owner.map_or(Ok(()), |(uid, gid)| fchown(&file, Some(uid), Some(gid)));

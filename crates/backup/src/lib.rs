@@ -24,6 +24,8 @@
 //!   `quorate/src/cli/archive/succession.rs` → `core/src/backup/succession.rs`
 //! - An interrupted restore: `quorate/src/cli/restore/server.rs` →
 //!   `agent/src/features/backup/resume.rs` → `journal.rs`
+//! - A partial restore: `quorate/src/cli/restore/partial.rs` → `index.rs`, `footprints.rs` →
+//!   `wal/src/blank.rs`
 //! - A cluster from an archive: `quorate/src/cli/from_archive.rs`
 //! - Restore in place: `quorate/src/cli/replace.rs` → `core/src/authority/replacement.rs`
 
@@ -58,6 +60,8 @@ mod tip;
 
 mod copy;
 mod incremental;
+mod index;
+mod large_files;
 
 mod catalog;
 mod document;
@@ -66,6 +70,7 @@ mod points;
 mod archived;
 mod contents;
 mod feeder;
+mod footprints;
 mod journal;
 mod manifest;
 mod plan;
@@ -87,8 +92,10 @@ pub use error::{Error, StoreError};
 pub use feeder::{Feeder, Placed};
 pub use folder::{Claim, claim_timeline, newest_timeline, own_listing, periodic_listing, survey};
 pub use follower::{newest_listing, supersede, superseded};
+pub use footprints::commits;
 pub use full_folders::FullFolders;
 pub use head::{head, write_head};
+pub use index::{TABLES_QUERY, TableFiles, indexed_tables};
 pub use listing::{lineage, listing};
 pub use patience::Patience;
 pub use plan::{Plan, PlanError, Request, plan};

@@ -172,3 +172,10 @@ pub const OUTAGE_REPORT_EVERY: Duration = Duration::from_secs(30);
 pub const TOOL_LINES: usize = 5;
 /// Cloudflare R2 and Google Cloud Storage allow one write of a name in a second.
 pub const BUCKET_REWRITE_PAUSE: Duration = Duration::from_millis(1100);
+
+/// A partial restore passes over a file of this size without reading it. A smaller one costs less than
+/// another request.
+pub const LARGE_FILE_BYTES: u64 = 1 << 20;
+
+/// The largest index of a backup that a restore reads: about three million tables.
+pub const INDEX_BYTES_MAX: u64 = 1 << 30;

@@ -4,12 +4,13 @@
 //! meanings is refused in seconds, not after hours of copying.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use quorate_core::Lsn;
 use quorate_core::backup::{
     BackupId, BackupRecord, Listing, RecoveryTarget, Usable, choose_backup, usable,
 };
-use quorate_wal::{Found, Goal, Patch, Searched, Stop, Time};
+use quorate_wal::{Found, Goal, LeftOut, Patch, Searched, Stop, Time};
 
 use crate::scan::{Scan, Scanned};
 use crate::{Catalog, Error, Store};
@@ -43,6 +44,10 @@ pub struct Plan {
     pub dropped: BTreeSet<String>,
     /// Changes of the WAL that keep replay out of those directories.
     pub patches: Vec<Patch>,
+    /// The relations that the restore leaves out.
+    pub left_out: Arc<LeftOut>,
+    /// Whether the server stays a standby that has no WAL after `stop`, so that it can replay more later.
+    pub is_held: bool,
     /// Facts that the operator should know.
     pub notes: Vec<String>,
 }
@@ -204,7 +209,17 @@ impl<'a> Planner<'a> {
         }
         let dropped = searched.dropped.iter().filter(|(_, at)| *at < stop.end);
         let dropped = dropped.map(|(oid, _)| oid.to_string()).collect();
-        Ok(Plan { backup: backup.clone(), stop, moment, tablespaces, dropped, patches, notes })
+        Ok(Plan {
+            backup: backup.clone(),
+            stop,
+            moment,
+            tablespaces,
+            dropped,
+            patches,
+            left_out: Arc::default(),
+            is_held: false,
+            notes,
+        })
     }
 }
 

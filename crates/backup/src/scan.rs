@@ -4,7 +4,7 @@ use std::ops::{ControlFlow, Range};
 
 use quorate_core::Lsn;
 use quorate_core::backup::{Lineage, Listing, Object, Wal};
-use quorate_wal::{Goal, Reader, Search, Searched, Time};
+use quorate_wal::{Goal, Reader, Record, Search, Searched, Time};
 
 use crate::feeder::at_once;
 use crate::limits::{LAST_COMMIT_SEGMENTS, SCAN_BYTES};
@@ -42,7 +42,7 @@ impl Scan<'_> {
         let (mut reader, mut search) = (Reader::new(stretch.start, size), Search::new(goal, floor));
         let until = self.listing.wal.whole_until(self.lineage, stretch.start).min(stretch.end);
         let (mut seen, mut valid) = (stretch.start, Lsn(u64::MAX));
-        let mut see = |record: quorate_wal::Record| {
+        let mut see = |record: Record| {
             seen = record.end;
             let is_last = record.end >= stretch.end;
             search.see(record)?;
@@ -69,6 +69,30 @@ impl Scan<'_> {
         };
         let end = reader.position().min(valid).max(seen);
         Ok(Scanned { searched: search.finish(end), end, failure })
+    }
+
+    /// Gives the records that begin within `stretch` to `see`, with their footprints, as far as the WAL
+    /// has no gap. Returns the end of the last one.
+    pub(crate) fn footprints(
+        &self,
+        stretch: Range<Lsn>,
+        mut see: impl FnMut(Record) -> ControlFlow<()>,
+    ) -> Result<Lsn, Error> {
+        let size = self.listing.record.segment_bytes;
+        let (mut reader, mut seen) = (Reader::with_footprints(stretch.start, size), stretch.start);
+        let mut see = |record: Record| {
+            seen = record.end;
+            see(record)?;
+            if seen >= stretch.end { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        self.each(stretch.clone(), |object, begin, bytes| {
+            let news = bytes.get(reader.position().bytes_since(begin) as usize..);
+            let pushed = reader.push(news.unwrap_or_default(), &mut see);
+            (self.progress)(reader.position());
+            let place = || self.store.place(&object.name(size));
+            pushed.map_err(|invalid| Error::Damaged { place: place(), reason: invalid.to_string() })
+        })?;
+        Ok(seen)
     }
 
     /// The time of the first commit at or after a record's position.

@@ -14,8 +14,10 @@ use std::os::unix::fs::{
     DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink,
 };
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use quorate_core::backup::{BackupRecord, Listing, chain};
+use quorate_wal::LeftOut;
 
 use crate::contents::Contents;
 use crate::journal::{Done, Folder, Journal, Line, Mark};
@@ -45,6 +47,8 @@ pub struct Unpack {
     pub owner: Option<(u32, u32)>,
     /// The programs of PostgreSQL in the backup's major version. Only an incremental backup needs them.
     pub bin_dir: PathBuf,
+    /// The relations whose files stay absent, so that reading them fails.
+    pub left_out: Arc<LeftOut>,
 }
 
 impl Unpack {
@@ -117,7 +121,8 @@ pub fn unpack(
 ) -> Result<(), Error> {
     let chain = whole_chain(listing, backup)?;
     if chain.len() == 1 {
-        let mut target = Target::begin(into, backup, true)?;
+        // No other restore continues a partial one, and PostgreSQL syncs its files unless `fsync` is off.
+        let mut target = Target::begin(into, backup, into.left_out.relations().is_empty())?;
         Contents::read(store, backup, Some(&mut target), progress)?;
         return target.finish();
     }
@@ -208,7 +213,7 @@ fn combine(parts: &[Unpack], backup: &BackupRecord, into: &Unpack) -> Result<(),
 }
 
 pub(crate) struct Target<'a> {
-    into: &'a Unpack,
+    pub(crate) into: &'a Unpack,
     /// The OIDs of the tablespaces. Their links are made last: nothing is written through one.
     tablespaces: Vec<String>,
     /// `false` for the backups of a chain, which are removed once they are combined.

@@ -93,7 +93,7 @@ pub use restore::interrupted_restore;
 pub use restore::point_in_time::{RolledForward, Stage, roll_forward};
 pub use restore::recovery::{
     Past, RESTORING, Restore, begin_restore, check_override, clear_restore, discard_restore, home,
-    home_like, restore,
+    home_like, replay, restore,
 };
 pub use restore::replacement;
 pub use sql::anchor;

@@ -33,7 +33,7 @@ const DESCRIBE: &str = "
             THEN quote_ident(rolname) END,
         'is_hindered', relrowsecurity AND relforcerowsecurity AND NOT rolbypassrls
             OR NOT has_schema_privilege(relowner, relnamespace, 'USAGE')
-            OR EXISTS (SELECT FROM unnest(ARRAY['SELECT', 'INSERT', 'DELETE']) it WHERE NOT has_table_privilege(relowner, c.oid, it)))
+            OR EXISTS (SELECT FROM unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) it WHERE NOT has_table_privilege(relowner, c.oid, it)))
     FROM pg_class c JOIN pg_roles r ON r.oid = relowner";
 
 /// The returned rows outlive the block's rollback.
@@ -122,7 +122,7 @@ impl Owner {
             let only = if self.is_partitioned { "" } else { "ONLY" };
             sql += &format!(
                 "CREATE TEMP VIEW quorate_rows_{id} AS TABLE {only} {table};
-                 GRANT SELECT, INSERT, DELETE ON pg_temp.quorate_rows_{id} TO {role};"
+                 GRANT SELECT, INSERT, UPDATE, DELETE ON pg_temp.quorate_rows_{id} TO {role};"
             );
         }
         sql
@@ -132,6 +132,20 @@ impl Owner {
     pub fn table(&self) -> String {
         match self.role.is_some() && self.is_hindered {
             true => format!("pg_temp.quorate_rows_{} AS {}", self.id, self.alias),
+            false => self.table.clone(),
+        }
+    }
+
+    /// The same without the tables that inherit from it, for a statement that gives it an alias.
+    pub fn only(&self) -> String {
+        let only = if self.is_partitioned { "" } else { "ONLY " };
+        format!("{only}{}", self.relation())
+    }
+
+    /// The same after `INTO`.
+    pub fn relation(&self) -> String {
+        match self.role.is_some() && self.is_hindered {
+            true => format!("pg_temp.quorate_rows_{}", self.id),
             false => self.table.clone(),
         }
     }
@@ -185,10 +199,22 @@ impl Session {
     /// # Errors
     /// Any [`Error`].
     pub async fn as_owner_of(&self, table: &str) -> Result<OwnerSession<'_>, Error> {
+        self.prepare_owner(table, "DISCARD TEMP;").await
+    }
+
+    /// The same, but keeps the temporary objects. Call it once for each table.
+    ///
+    /// # Errors
+    /// Any [`Error`].
+    pub async fn also_as_owner_of(&self, table: &str) -> Result<OwnerSession<'_>, Error> {
+        self.prepare_owner(table, "").await
+    }
+
+    async fn prepare_owner(&self, table: &str, first: &str) -> Result<OwnerSession<'_>, Error> {
         let owner: Option<Owner> = self.value(&Owner::query(table), &[]).await?;
         let lacks = || Error::Refused(format!("{} has no table {table}", self.server.name));
         let owner = owner.ok_or_else(lacks)?;
-        self.batch(&format!("DISCARD TEMP; {}", owner.preparation())).await?;
+        self.batch(&format!("{first} {}", owner.preparation())).await?;
         Ok(OwnerSession { db: self, owner })
     }
 }
@@ -197,6 +223,11 @@ impl OwnerSession<'_> {
     /// See [`Owner::table`].
     pub fn table(&self) -> String {
         self.owner.table()
+    }
+
+    /// The table's owner.
+    pub fn owner(&self) -> &Owner {
+        &self.owner
     }
 
     /// The values of a query's only column. The query may use `value` as `$1`.
@@ -218,7 +249,7 @@ impl OwnerSession<'_> {
     /// Any [`Error`].
     pub async fn pipe(&self, query: &str, to: &Session, write: &str) -> Result<(), Error> {
         let read = format!("COPY ({}) TO STDOUT", self.owner.read(query, "NULL"));
-        self.db.pipe(&read, to, write).await
+        self.db.pipe(&read, to, write).await.map(drop)
     }
 
     /// Runs one statement in the session's transaction block. It may use `value` as `$1`.

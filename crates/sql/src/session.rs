@@ -6,6 +6,7 @@ use futures_util::{SinkExt, StreamExt};
 use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tokio_postgres::config::Host;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Config, NoTls, Row};
 use tokio_postgres_rustls::MakeRustlsConnect;
@@ -71,11 +72,36 @@ impl Server {
         &self.config
     }
 
+    /// The variables with which PostgreSQL's programs reach a server of this node in the same way.
+    pub fn environment(&self) -> Vec<(&'static str, std::ffi::OsString)> {
+        let socket = self.config.get_hosts().iter().find_map(|host| match host {
+            Host::Unix(dir) => Some(dir.clone().into_os_string()),
+            Host::Tcp(_) => None,
+        });
+        let all = [
+            ("PGHOST", socket),
+            ("PGPORT", self.config.get_ports().first().map(|port| port.to_string().into())),
+            ("PGUSER", self.config.get_user().map(Into::into)),
+            ("PGDATABASE", self.config.get_dbname().map(Into::into)),
+            ("PGOPTIONS", self.config.get_options().map(Into::into)),
+        ];
+        all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()
+    }
+
     /// Another database of the same server.
     #[must_use]
     pub fn database(&self, name: &str) -> Self {
         let mut server = self.clone();
         server.config.dbname(name);
+        server
+    }
+
+    /// The same database for another role.
+    #[must_use]
+    pub fn role(&self, name: &str) -> Self {
+        let mut server = self.clone();
+        // Only a superuser may have set the options.
+        server.config.user(name).options("");
         server
     }
 
@@ -156,11 +182,46 @@ impl Session {
         self.batch("DEALLOCATE quorate_trial").await
     }
 
-    /// Sends the rows of a `COPY … TO STDOUT` to another session's `COPY … FROM STDIN`.
+    /// Gives each row of a `COPY … TO STDOUT` to `take`, with its line's end.
+    ///
+    /// # Errors
+    /// As [`Self::batch`], and the first error of `take`.
+    pub async fn copy_out<E: From<Error>>(
+        &self,
+        sql: &str,
+        mut take: impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let failed = |error| Error::of(&self.server.name, &error);
+        let mut rows = pin!(Box::pin(self.client.copy_out(sql)).await.map_err(failed)?);
+        while let Some(row) = rows.next().await {
+            take(&row.map_err(failed)?)?;
+        }
+        Ok(())
+    }
+
+    /// Sends the bytes of `next` to a `COPY … FROM STDIN`, until it returns none.
+    ///
+    /// # Errors
+    /// As [`Self::batch`], and the first error of `next`.
+    pub async fn copy_in<E: From<Error>>(
+        &self,
+        sql: &str,
+        mut next: impl FnMut() -> Result<Vec<u8>, E>,
+    ) -> Result<(), E> {
+        let failed = |error| Error::of(&self.server.name, &error);
+        let mut sink = pin!(Box::pin(self.client.copy_in(sql)).await.map_err(failed)?);
+        while let Some(bytes) = Some(next()?).filter(|bytes| !bytes.is_empty()) {
+            sink.feed(std::io::Cursor::new(bytes)).await.map_err(failed)?;
+        }
+        Ok(sink.finish().await.map(drop).map_err(failed)?)
+    }
+
+    /// Sends the rows of a `COPY … TO STDOUT` to another session's `COPY … FROM STDIN`. Returns their
+    /// number.
     ///
     /// # Errors
     /// As [`Self::batch`].
-    pub(crate) async fn pipe(&self, read: &str, to: &Self, write: &str) -> Result<(), Error> {
+    pub async fn pipe(&self, read: &str, to: &Self, write: &str) -> Result<u64, Error> {
         let ours = |error| Error::of(&self.server.name, &error);
         let theirs = |error| Error::of(&to.server.name, &error);
         let mut sink = pin!(Box::pin(to.client.copy_in(write)).await.map_err(theirs)?);
@@ -168,7 +229,7 @@ impl Session {
         while let Some(row) = rows.next().await {
             sink.feed(row.map_err(ours)?).await.map_err(theirs)?;
         }
-        sink.finish().await.map(drop).map_err(theirs)
+        sink.finish().await.map_err(theirs)
     }
 
     /// The value of an expression, or of a query for one value.

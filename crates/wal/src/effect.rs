@@ -1,6 +1,6 @@
 //! What a record does to the files of a data directory.
 
-use crate::event::{self, Cursor, Kind, Raw};
+use crate::event::{self, Cursor, Kind, PageReference, Raw};
 use crate::reader::RECORD_HEADER;
 
 /// The tablespace, database and file number that name a relation's files.
@@ -39,7 +39,7 @@ pub enum Effect {
 pub(crate) const PARTS_BYTES_MAX: usize = 1024;
 
 const CHECKPOINT: Kind = (0, 0x10);
-const FILE_TRUNCATE: Kind = (2, 0x20);
+pub(crate) const FILE_TRUNCATE: Kind = (2, 0x20);
 const DATABASE_COPY: Kind = (4, 0x00);
 /// `RM_MAX_BUILTIN_ID`.
 const LAST_MANAGER: u8 = 21;
@@ -54,7 +54,9 @@ pub(crate) fn decode(raw: &Raw<'_>) -> Vec<Effect> {
 
 fn read(raw: &Raw<'_>, effects: &mut Vec<Effect>) -> Option<()> {
     const OF_MAIN_FORK: u32 = 1;
-    let mut data = pages(raw, effects)?;
+    let mut data = pages(raw, |relation, &PageReference { block, rebuilds, is_main, .. }| {
+        effects.extend(is_main.then_some(Effect::Page { relation, block, rebuilds }));
+    })?;
     let effect = match event::kind(raw.bytes)? {
         event::SHUTDOWN | CHECKPOINT => {
             let next_xid = data.skip(raw.format?.checkpoint_next_xid)?.take()?;
@@ -77,8 +79,11 @@ fn read(raw: &Raw<'_>, effects: &mut Vec<Effect>) -> Option<()> {
     Some(())
 }
 
-/// Adds the record's pages, and returns the data of its operation.
-fn pages<'a>(raw: &Raw<'a>, effects: &mut Vec<Effect>) -> Option<Cursor<'a>> {
+/// Gives each of the record's pages to `see`, and returns the data of its operation.
+pub(crate) fn pages<'a>(
+    raw: &Raw<'a>,
+    mut see: impl FnMut(Relation, &PageReference),
+) -> Option<Cursor<'a>> {
     let mut list = Cursor { bytes: raw.bytes, at: RECORD_HEADER };
     let (mut payload, mut main, mut last) = (0, 0, None);
     // A record without data of its own has no mark at the end of the list.
@@ -92,8 +97,7 @@ fn pages<'a>(raw: &Raw<'a>, effects: &mut Vec<Effect>) -> Option<Cursor<'a>> {
                 let page = list.page()?;
                 last = page.relation.or(last);
                 payload += page.payload;
-                let (relation, block, rebuilds) = (last?, page.block, page.rebuilds);
-                effects.extend(page.is_main.then_some(Effect::Page { relation, block, rebuilds }));
+                see(last?, &page);
             }
         }
     }

@@ -16,12 +16,15 @@
 //! matter for that, whose layout is that of `xlogrecord.h` and `xact.h`. [`Format`] has what
 //! differs between major versions.
 
+mod blank;
+mod changes;
 mod commits;
 mod control_file;
 mod definitions;
 mod early;
 mod effect;
 mod event;
+mod footprint;
 mod format;
 pub mod limits;
 mod origins;
@@ -37,12 +40,15 @@ pub mod stale;
 pub mod tail;
 mod time;
 
+pub use blank::LeftOut;
+pub use changes::{Changed, Changes, Committed, Rows};
 pub use commits::CommitScanner;
 pub use control_file::{ControlFile, ServerState};
 pub use definitions::DefinitionChange;
 pub use early::{Advance, Boundary};
 pub use effect::{Effect, Relation};
 pub use event::{Event, Mapping, Outcome, Patch, Row, Transaction};
+pub use footprint::{Footprint, RowChange};
 pub use format::Format;
 pub use reader::{Invalid, Reader, Record};
 pub use search::{Dropping, Found, Goal, NewTablespace, Search, Searched, Stop};

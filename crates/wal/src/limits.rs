@@ -23,3 +23,6 @@ pub const BOOKMARKS_MAX: usize = 8;
 
 /// Most bytes of a file that are read at once.
 pub const SPAN_BYTES: u64 = 1 << 20;
+
+/// Groups of blocks that are remembered of a transaction's rows in one file. More make the groups larger.
+pub const BLOCK_GROUPS_MAX: usize = 4096;

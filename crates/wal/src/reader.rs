@@ -16,6 +16,7 @@ use crate::Format;
 use crate::definitions::CatalogEvent;
 use crate::effect::{self, Effect, PARTS_BYTES_MAX};
 use crate::event::{self, Event, Kind, Raw};
+use crate::footprint::{self, Footprint};
 use crate::limits::RECORD_KEPT_MAX;
 
 /// `XLogRecord`, whose last four bytes are the checksum.
@@ -47,6 +48,9 @@ pub struct Record {
     pub event: Option<Event>,
     /// What it does to files. Empty unless the reader is [`Reader::with_effects`].
     pub effects: Vec<Effect>,
+    /// What it touches. `None` unless the reader is [`Reader::with_footprints`].
+    pub footprint: Option<Box<Footprint>>,
+    pub(crate) length: u32,
     pub(crate) kind: Kind,
     /// `None` if the reader has begun within this record's page.
     pub(crate) format: Option<&'static Format>,
@@ -105,6 +109,7 @@ pub struct Reader {
     last: Option<u64>,
     record: Unfinished,
     decodes_effects: bool,
+    decodes_footprints: bool,
     checks_parts: bool,
 }
 
@@ -157,6 +162,7 @@ impl Reader {
             last: None,
             record: Unfinished::default(),
             decodes_effects: false,
+            decodes_footprints: false,
             checks_parts: false,
         }
     }
@@ -164,6 +170,11 @@ impl Reader {
     /// The same, and decodes each record's effects.
     pub fn with_effects(from: Lsn, segment_bytes: u64) -> Self {
         Self { decodes_effects: true, ..Self::new(from, segment_bytes) }
+    }
+
+    /// The same, and decodes each record's footprint.
+    pub fn with_footprints(from: Lsn, segment_bytes: u64) -> Self {
+        Self { decodes_footprints: true, ..Self::new(from, segment_bytes) }
     }
 
     /// The same, but the first byte to push is that of the page of `from`.
@@ -279,12 +290,13 @@ impl Reader {
         if !in_header {
             record.checksum = crc32c::crc32c_append(record.checksum, part);
         }
-        let in_list =
-            (self.decodes_effects || self.checks_parts) && record.kept.len() < PARTS_BYTES_MAX;
-        if in_header
-            || in_list
-            || (event::is_decoded(&record.kept) && record.kept.len() < RECORD_KEPT_MAX)
-        {
+        let reads_list = self.decodes_effects || self.decodes_footprints || self.checks_parts;
+        let in_list = reads_list && record.kept.len() < PARTS_BYTES_MAX;
+        let is_decoded = |header| {
+            event::is_decoded(header)
+                || self.decodes_footprints && footprint::is_multi_insert(header)
+        };
+        if in_header || in_list || is_decoded(&record.kept) && record.kept.len() < RECORD_KEPT_MAX {
             record.kept.extend_from_slice(part);
         }
         if in_header {
@@ -333,6 +345,8 @@ impl Reader {
             format,
             event: event::decode(&raw),
             effects: if self.decodes_effects { effect::decode(&raw) } else { Vec::new() },
+            footprint: self.decodes_footprints.then(|| Box::new(footprint::decode(&raw))),
+            length: length as u32,
             catalog: event::catalog_event(&raw),
             awaits_replay: event::awaits_replay(&raw),
         };

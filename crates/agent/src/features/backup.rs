@@ -52,6 +52,7 @@ pub mod resume;
 pub(crate) mod seed;
 mod standby_access;
 mod store;
+pub mod table_files;
 mod tables;
 mod take;
 

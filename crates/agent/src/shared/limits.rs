@@ -254,3 +254,6 @@ pub const WAL_END_RETRY: Duration = Duration::from_millis(100);
 /// Time between the writer's checks of `log_min_messages`. Clients of a role with too high a value
 /// wait for the next check, so this is below the default of `hold_ms`.
 pub const LOG_LEVELS_EVERY: Duration = Duration::from_secs(5);
+
+/// Longest time to list the tables of one database for a backup's index.
+pub const INDEX_DATABASE_WAIT: Duration = Duration::from_secs(30);

@@ -110,6 +110,7 @@ impl Backup {
             tablespaces: dir.join("spaces"),
             owner: None,
             bin_dir: dir.join("bin"),
+            left_out: Default::default(),
         };
         let mut this = Self { world, record, into };
         this.put(

@@ -257,7 +257,14 @@ async fn a_standby_is_copied_and_restored_while_clients_write() {
     let (data, owner) = (home.join("data"), owner(&it.writer));
     let bin_dir = it.writer.options.install.bin_dir();
     let (tablespaces, mapped) = (home.join("tablespaces"), Default::default());
-    let into = Unpack { data: data.clone(), tablespaces, mapped, owner, bin_dir };
+    let into = Unpack {
+        data: data.clone(),
+        tablespaces,
+        mapped,
+        owner,
+        bin_dir,
+        left_out: Default::default(),
+    };
     let began = Instant::now();
     unpack(&*it.store, &list, &backup, &into, |_, _| {}).unwrap();
     report("restore", began);
@@ -382,6 +389,7 @@ async fn restore_by_the_text(access: &Access, (tablespace, format): (&str, u32))
         mapped: Default::default(),
         owner: owner(&it.writer),
         bin_dir: it.writer.options.install.bin_dir(),
+        left_out: Default::default(),
     };
     let list = listing(&*it.store).unwrap();
     let last = list.backups.last().unwrap();

@@ -102,6 +102,7 @@ mod tokens;
 mod told;
 mod two_nodes;
 mod typed_commands;
+mod undo;
 mod unfit_hosts;
 mod unlogged;
 mod upgrade;

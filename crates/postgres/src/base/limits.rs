@@ -101,6 +101,12 @@ pub const PAST_STALLED_MAX: Duration = Duration::from_secs(30);
 /// Pause between checks how far such a copy has replayed.
 pub const PAST_POLL: Duration = Duration::from_millis(200);
 
+/// The same for a server that replays one transaction at a time.
+pub const PAST_HELD_POLL: Duration = Duration::from_millis(20);
+
+/// How long such a server may need to open for queries, once it replays its last segment of WAL.
+pub const PAST_HELD_MAX: Duration = Duration::from_secs(120);
+
 /// Highest timeline that may be reserved below a granted one: limits the files that one promotion
 /// writes.
 pub const TIMELINES_RESERVED_MAX: u32 = 20_000;

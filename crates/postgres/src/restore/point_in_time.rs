@@ -119,7 +119,7 @@ pub async fn roll_forward(
     crate::wal::prepared_files::remove_later(&options, &[&wal.fetched, &wal.own])?;
     recovery::control(&options, "start").await?;
     let replaying = |at| progress(Stage::Replaying(at, stop.end));
-    let past = recovery::replay(options, |_| Ok(true), replaying).await?.ending_at(&stop);
+    let past = recovery::replay(options, None, |_| Ok(true), replaying).await?.ending_at(&stop);
     remove_tree(&log_dir(into))?;
     Ok(RolledForward { past, all: searched.found.is_none() })
 }

@@ -20,7 +20,9 @@ use quorate_core::{Lsn, TimelineId};
 use crate::base::file_systems::{FileSystems, SYNCFS};
 use crate::base::files::{make, private_dir, read, remove, remove_tree, replace, sync_dir};
 use crate::base::install::Install;
-use crate::base::limits::{PAST_POLL, PAST_STALLED_MAX, PAST_START_MAX};
+use crate::base::limits::{
+    PAST_HELD_MAX, PAST_HELD_POLL, PAST_POLL, PAST_STALLED_MAX, PAST_START_MAX,
+};
 use crate::base::staging::is_empty;
 use crate::base::{Error, ServerOptions, User, procfs, tool};
 use crate::datadir::conf;
@@ -216,6 +218,8 @@ pub struct Restore<'a> {
     pub timeline: TimelineId,
     /// The start of replay.
     pub from: Lsn,
+    /// If set, the server has no target. It stays a standby, and gets no WAL after this position.
+    pub held_at: Option<Lsn>,
 }
 
 /// Runs a restored backup and lets it replay up to its target. Afterwards it is a server of its own with
@@ -237,10 +241,14 @@ pub async fn restore(
         conf::write_access(options)?;
         let control = controldata::read(options).await?;
         let setup = Setup {
-            last_record: restore.last_record,
+            last_record: if restore.held_at.is_some() {
+                Lsn(u64::MAX)
+            } else {
+                restore.last_record
+            },
             timeline: Some(restore.timeline),
             restore_command: "",
-            retry: "100ms",
+            retry: if restore.held_at.is_some() { "20ms" } else { "100ms" },
             because: "This directory is a restored backup.",
         };
         let mut more = resources(&control);
@@ -250,8 +258,8 @@ pub async fn restore(
             crate::wal::redo::label(&options.data_dir).map(|(_, checkpoint)| checkpoint);
         feed(checkpoint.unwrap_or(restore.from))?;
         crate::wal::prepared_files::remove_later(options, &[])?;
-        start(options, (restore.from, control.segment_bytes), &mut feed).await?;
-        replay(options.clone(), &mut feed, progress).await
+        start(restore, control.segment_bytes, &mut feed).await?;
+        replay(options.clone(), restore.held_at, &mut feed, progress).await
     };
     let ended = run.await;
     match &ended {
@@ -299,6 +307,15 @@ const APART: [(&str, &str); 12] = [
     ("wal_keep_size", "0"),
 ];
 
+/// Scheduled jobs would change the restored rows, and could reach the running cluster. PostgreSQL ignores
+/// the settings of a library that it has not loaded.
+const NO_JOBS: [(&str, &str); 3] = [
+    ("cron.launch_active_jobs", "off"),
+    // For a pg_cron before 1.6.
+    ("cron.max_running_jobs", "0"),
+    ("timescaledb.max_background_workers", "0"),
+];
+
 /// Makes a data directory that of a server of its own, which replays up to a record.
 pub(crate) fn configure(
     options: &ServerOptions,
@@ -309,7 +326,7 @@ pub(crate) fn configure(
     let sockets = format!("\"{}\"", options.run_dir.to_string_lossy());
     let timeline = setup.timeline.map_or("latest".to_owned(), |t| t.to_string());
     let last_record = setup.last_record.to_string();
-    let mut lines: Vec<(&str, &str)> = APART.to_vec();
+    let mut lines: Vec<(&str, &str)> = [&APART[..], &NO_JOBS].concat();
     lines.extend(FileSystems::of(&options.data_dir).map(|_| SYNCFS));
     let (former, own) = (
         read(&options.data_dir.join(conf::FILE)).unwrap_or_default(),
@@ -427,10 +444,11 @@ fn fatal(options: &ServerOptions) -> Option<String> {
 /// Starts the server. PostgreSQL accepts connections only when its data is consistent, which may
 /// take more WAL than was placed at first.
 async fn start(
-    options: &ServerOptions,
-    (from, segment_bytes): (Lsn, u64),
+    &Restore { options, from, held_at, .. }: &Restore<'_>,
+    segment_bytes: u64,
     feed: &mut impl FnMut(Lsn) -> Result<bool, Error>,
 ) -> Result<(), Error> {
+    let mut last = (from, Instant::now());
     let starting = control(options, "start");
     tokio::pin!(starting);
     loop {
@@ -443,17 +461,32 @@ async fn start(
                 });
             }
             () = tokio::time::sleep(PAST_POLL) => {
-                feed(Work::of(&options.data_dir).await.replaying(segment_bytes).unwrap_or(from))?;
+                let at = Work::of(&options.data_dir).await.replaying(segment_bytes).unwrap_or(from);
+                if !feed(at)? || at != last.0 {
+                    last = (at, Instant::now());
+                }
+                // A standby opens only once it knows all running transactions.
+                if held_at.is_some() && last.1.elapsed() > PAST_HELD_MAX {
+                    return Err(Error::Past {
+                        reason: "the restored server accepts no queries at that moment".to_owned(),
+                        hint: "Restore the table with `quorate restore --table` instead.",
+                    });
+                }
             }
         }
     }
 }
 
-/// Lets a running server replay to its last record. It is a server of its own then.
+/// Lets a running server replay to its last record, after which it is a server of its own, or up to
+/// `held_at`.
 ///
 /// `feed` gets the position that is replayed, and returns whether no more WAL comes.
-pub(crate) async fn replay(
+///
+/// # Errors
+/// The error of `feed`, [`Error::Past`], [`Error::Sql`].
+pub async fn replay(
     options: ServerOptions,
+    held_at: Option<Lsn>,
     mut feed: impl FnMut(Lsn) -> Result<bool, Error>,
     mut progress: impl FnMut(Lsn),
 ) -> Result<Past, Error> {
@@ -463,7 +496,7 @@ pub(crate) async fn replay(
     loop {
         let state = admin.past_state().await.map_err(|error| ended(&options, error))?;
         progress(state.replayed);
-        if state.ended {
+        if state.ended || held_at.is_some_and(|end| state.replayed >= end) {
             return Ok(Past { options, replayed: state.replayed, last_commit: state.last_commit });
         }
         let is_fed = feed(state.replayed)?;
@@ -486,7 +519,7 @@ pub(crate) async fn replay(
                 });
             }
         }
-        tokio::time::sleep(PAST_POLL).await;
+        tokio::time::sleep(if held_at.is_some() { PAST_HELD_POLL } else { PAST_POLL }).await;
     }
 }
 
@@ -581,6 +614,8 @@ mod tests {
         assert!(text.starts_with("archive_mode = 'on'\n\n# A test.\n"), "{text}");
         assert!(text.contains("\nrecovery_target_timeline = '7'\n"), "{text}");
         assert!(text.contains("\nmax_logical_replication_workers = '0'\n"), "{text}");
+        assert!(text.contains("\ncron.launch_active_jobs = 'off'\n"), "{text}");
+        assert!(text.contains("\ntimescaledb.max_background_workers = '0'\n"), "{text}");
         assert!(text.contains("\nmax_connections = '300'\na.b = 'it''s'\n"), "{text}");
         assert!(text.ends_with("inclusive = 'on'\nrecovery_target_lsn = '0/28'\n"), "{text}");
         assert!(options.data_dir.join("standby.signal").exists());

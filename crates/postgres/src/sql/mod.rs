@@ -192,6 +192,12 @@ impl Admin {
         self.slow.without_event_triggers(self.superuser_login(database))
     }
 
+    /// The same, after it has looked up which role is a superuser.
+    pub async fn quiet_login(&self, database: &str) -> tokio_postgres::Config {
+        self.superuser().await;
+        self.upkeep_login(database)
+    }
+
     /// A login for statistics: of role `quorate`, or to any database with the rights of `pg_monitor`.
     /// Planned work does not wait for such a session, and an election may end it.
     pub fn watch_login(&self, database: Option<&str>) -> tokio_postgres::Config {

@@ -50,7 +50,8 @@ fn feed(from: &ServerOptions, to: &ServerOptions, segments: usize) -> Result<boo
 async fn run(of: &Node, options: &ServerOptions, last_record: Lsn) -> Past {
     let from = read_control_data(options).await.unwrap().redo;
     let settings = &[("work_mem".to_owned(), "17MB".to_owned())];
-    let setup = Restore { options, last_record, settings, timeline: TimelineId(7), from };
+    let setup =
+        Restore { options, last_record, settings, timeline: TimelineId(7), from, held_at: None };
     // One more with each look.
     let mut segments = 0;
     let feed = |_: Lsn| {

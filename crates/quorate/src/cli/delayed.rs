@@ -11,7 +11,6 @@ use quorate_postgres::{Admin, RolledForward, Stage, Target, roll_forward};
 use quorate_server::config::{Config, with_hint};
 use serde_json::json;
 
-use super::restore::LOAD;
 use super::{Global, moment, operate};
 
 /// `quorate delayed …`.
@@ -137,10 +136,12 @@ fn report(global: &Global, RolledForward { past, all }: &RolledForward) -> Resul
     let (data, socket) = (data.display(), socket.display());
     let bin = past.options.install.bin_dir().display().to_string();
     println!("Look:   psql -h {socket} -U postgres");
+    // Otherwise psql would go on after a table that exists, and set its sequence back.
+    let load = "psql -1 -v ON_ERROR_STOP=1 -f - <the cluster>";
     println!(
-        "Copy:   pg_dump -h {socket} -U postgres -t <table> <database> | {LOAD} <the cluster>"
+        "Return a dropped table: pg_dump -h {socket} -U postgres -t <table> <database> | {load}"
     );
-    println!("        (for a dropped table: if the table exists, that fails and changes nothing)");
+    println!("        (if the table exists, that fails and changes nothing)");
     println!("Write:  SET default_transaction_read_only = off (no change reaches the cluster)");
     println!(
         "Remove: {bin}/pg_ctl stop -m fast -D {data}, then remove the separate server's directory"

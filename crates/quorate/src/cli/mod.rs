@@ -54,6 +54,7 @@ mod terminal;
 #[cfg(test)]
 mod tests;
 pub mod top;
+mod undo;
 mod unlogged;
 mod upgrade;
 pub mod validate;
@@ -101,7 +102,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Change schema and data", &["ddl", "backfill"]),
     ("Upgrade and move", &["upgrade", "copy"]),
     ("Feed other systems", &["stream"]),
-    ("Back up and restore", &["backup", "restore", "delayed"]),
+    ("Back up and restore", &["backup", "restore", "undo", "delayed"]),
     ("Survive a region, or move", &["lead", "follow"]),
     ("Write in more than one place", &["region", "tables", "shards"]),
     ("Prove", &["review", "validate", "drill"]),
@@ -426,8 +427,13 @@ pub enum Command {
         #[arg(long)]
         full: bool,
     },
-    /// Restore the cluster's data to an earlier moment: beside the cluster, or in place.
+    /// Restore a table, a schema, a database or all data as of an earlier moment.
     Restore(restore::RestoreArgs),
+    /// Find a mistaken transaction, and reverse its changes of rows.
+    ///
+    /// Later transactions keep their effects. The command shows the changes and their conflicts with later
+    /// writes, and asks. The exit code is 3 if it refuses, or if a conflict aborts it.
+    Undo(undo::UndoArgs),
     /// Restore deleted data from a delayed standby.
     Delayed {
         #[command(subcommand)]

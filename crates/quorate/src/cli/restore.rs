@@ -13,17 +13,16 @@ use source::{Destination, Source};
 
 use super::{Global, archive, moment, replace};
 
-/// Loads a dump wholly or not at all. Otherwise `psql` would go on after a table that exists, and
-/// set its sequence back.
-pub(super) const LOAD: &str = "psql -1 -v ON_ERROR_STOP=1 -f -";
-
 mod collations;
+pub(super) mod deliver;
 mod folders;
+pub(super) mod live;
+pub(super) mod partial;
 pub(super) mod server;
 pub(super) mod source;
 
 /// What to restore, and how: the options that `restore` and `init --from-archive` share.
-#[derive(Debug, Clone, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args)]
 pub struct Recovery {
     /// Restore the commits before this moment. Default: everything in the archive.
     ///
@@ -62,12 +61,16 @@ pub struct Recovery {
 pub struct RestoreArgs {
     #[command(flatten)]
     pub recovery: Recovery,
-    /// A new directory for the restored server, on a disk with space for the whole data directory.
-    #[arg(long, value_name = "DIR", required_unless_present = "replace")]
+    #[command(flatten)]
+    pub part: deliver::PartArgs,
+    /// Keep a restored server in this new directory, and change nothing in the cluster. Without
+    /// --table, --schema or --database, its disk needs space for the whole data directory.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["new_name", "scratch"])]
+    #[arg(required_unless_present_any = ["replace", "table", "schema", "database"])]
     pub into: Option<PathBuf>,
     /// Replace the cluster's data with the restored data, and discard all later commits. The
     /// command shows the restored data and asks first. This host's node becomes the writer.
-    #[arg(long, conflicts_with_all = ["into", "postgres_bin"])]
+    #[arg(long, conflicts_with_all = ["into", "postgres_bin", "PartArgs"])]
     pub replace: bool,
     /// With --replace: do not ask for confirmation.
     #[arg(long, requires = "replace", conflicts_with = "into")]
@@ -105,8 +108,11 @@ impl Recovery {
 
 /// Runs `quorate restore`.
 pub(crate) async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
-    let Some(into) = &args.into else { return Box::pin(replace::replace(global, &args)).await };
-    let into = std::path::absolute(into)?;
+    let (into, wanted) = match (&args.into, args.part.wanted()?) {
+        (Some(into), wanted) => (std::path::absolute(into)?, wanted),
+        (None, Some(wanted)) => return Box::pin(deliver::deliver(global, &args, &wanted)).await,
+        (None, None) => return Box::pin(replace::replace(global, &args)).await,
+    };
     let mut source = Source::find(global, &args.archive, &args.recovery).await?;
     // A witness without PostgreSQL or a damaged quorate.toml must not prevent a restore.
     let node = Config::load(global.dir())
@@ -115,7 +121,18 @@ pub(crate) async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
     let settings = if node.is_some() { SPARE_MEMORY.to_vec() } else { Vec::new() };
     let options = server::server(node, args.postgres_bin.as_deref(), &source.plan.backup, &into)?;
     let destination = Destination { options, timeline: None, settings, unmapped: Unmapped::Beside };
-    let shown = source.restore(global, &destination).await?;
+    let shown = match &wanted {
+        Some(wanted) => {
+            let (shown, listed) =
+                Box::pin(partial::restore(global, &mut source, &destination, wanted)).await?;
+            if let Err(absent) = wanted.find(&listed) {
+                partial::discard(&destination.options, &shown).await?;
+                return Err(deliver::failed(absent));
+            }
+            shown
+        }
+        None => Box::pin(source.restore(global, &destination)).await?,
+    };
     if global.json {
         println!("{}", shown.json());
         return Ok(());
@@ -124,15 +141,15 @@ pub(crate) async fn restore(global: &Global, args: RestoreArgs) -> Result<()> {
     let (data, socket) = (options.data_dir.display(), options.run_dir.display());
     println!("The restored server runs apart from the cluster, read-only:");
     println!("Look:   {sudo}psql -h {socket} -U postgres");
-    println!(
-        "Copy:   {sudo}pg_dump -h {socket} -U postgres -t <table> <database> | {LOAD} <the cluster>"
-    );
-    println!("        (for a dropped table: if the table exists, that fails and changes nothing)");
+    if source.plan.is_partial() {
+        println!("        (other tables are left out, and reading them fails)");
+    }
     println!("Write:  SET default_transaction_read_only = off (no change reaches the cluster)");
     let dirs = [&into].into_iter().chain(shown.tablespaces.values());
     let dirs = dirs.map(|dir| dir.display().to_string()).collect::<Vec<_>>().join(" and ");
     let bin = options.install.bin_dir().display().to_string();
     println!("Remove: {sudo}{bin}/pg_ctl stop -m fast -D {data}, then remove {dirs}");
+    println!("To get a table back into the cluster, use --table and --as instead of --into.");
     Ok(())
 }
 

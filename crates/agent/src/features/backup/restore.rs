@@ -117,6 +117,7 @@ impl Restore {
             mapped: self.tablespaces.clone(),
             owner: options.run_as.as_ref().map(|user| (user.uid, user.gid)),
             bin_dir: options.install.bin_dir(),
+            left_out: Arc::clone(&self.plan.left_out),
         }
     }
 
@@ -186,11 +187,9 @@ impl Restore {
             settings: &settings,
             timeline: listing.lineage.timeline,
             from,
+            held_at: plan.is_held.then_some(plan.stop.end),
         };
-        // The feeder blocks for as long as the archive does.
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|e| format!("cannot start the restore: {e}"))?;
-        let past = runtime.block_on(quorate_postgres::restore(&restore, feed, replaying));
+        let past = runtime()?.block_on(quorate_postgres::restore(&restore, feed, replaying));
         let past = past.map_err(|e| unfed.map_or_else(|| explain(e).into(), Failed::reading))?;
         for place in tablespaces.values() {
             tablespace_mark::remove(place).map_err(Failure::from)?;
@@ -206,6 +205,39 @@ impl Restore {
         }
         Ok((past, copied))
     }
+}
+
+impl Restore {
+    /// Lets a server that is held at `from` replay up to the end of this plan.
+    ///
+    /// # Errors
+    /// [`Failed`].
+    pub async fn advance(self, from: Lsn) -> Result<(), Failed> {
+        apart(move || Ok(self.advance_blocking(from))).await?
+    }
+
+    fn advance_blocking(self, from: Lsn) -> Result<(), Failed> {
+        let (wal, owner) = (self.options.data_dir.join("pg_wal"), self.directories().owner);
+        let lineage = self.listing.lineage.clone();
+        let feeder = Feeder::new(self.store, &self.listing, lineage, from, wal, owner);
+        let mut feeder = feeder.map_err(Failed::reading)?.for_plan(&self.plan);
+        let feed = |replayed: Lsn| match feeder.place(replayed) {
+            Ok(placed) => Ok(placed.all),
+            Err(e) => Err(quorate_postgres::Error::Past { reason: causes(&e), hint: e.hint() }),
+        };
+        let replay = quorate_postgres::replay(self.options, Some(self.plan.stop.end), feed, drop);
+        let replayed = runtime()?.block_on(replay).map_err(explain)?.replayed;
+        match self.plan.stop.end {
+            planned if planned == replayed => Ok(()),
+            planned => Err(format!("PostgreSQL replayed to {replayed}, not to {planned}").into()),
+        }
+    }
+}
+
+/// The feeder blocks for as long as the archive does.
+fn runtime() -> Result<tokio::runtime::Runtime, String> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|e| format!("cannot start the restore: {e}"))
 }
 
 /// An error of the server, with its causes and what to do.

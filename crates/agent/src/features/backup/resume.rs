@@ -66,6 +66,9 @@ impl Restore {
     /// Why this restore must start over.
     pub async fn resume(&self) -> Result<Begin, String> {
         let (options, plan) = (&self.options, &self.plan);
+        if !self.can_continue() {
+            return Err("a partial restore continues no other".to_owned());
+        }
         let note = read(options).ok_or("it has not recorded its progress")?;
         if note.backup != plan.backup {
             return Err(format!("it used backup {}", note.backup.id));
@@ -91,8 +94,16 @@ impl Restore {
         from.map(Begin::Replay).ok_or("its server has ended replay, or ran without fsync".into())
     }
 
+    /// A restore that took over the files of a partial one would lack tables.
+    fn can_continue(&self) -> bool {
+        !self.plan.is_partial() && !self.plan.is_held
+    }
+
     /// Records the step that is about to begin.
     pub(super) fn note(&self, step: Begin) -> Result<(), String> {
+        if !self.can_continue() {
+            return Ok(());
+        }
         let replay = (step != Begin::Copy).then(|| Replay {
             course: self.course(),
             end: self.plan.stop.end,

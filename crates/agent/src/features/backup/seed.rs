@@ -174,6 +174,7 @@ impl<'a> Seed<'a> {
             mapped: Default::default(),
             owner: owner(server),
             bin_dir: server.install.bin_dir(),
+            left_out: Default::default(),
         };
         let (report, id, mut due) = (Arc::clone(&self.report), self.backup.id, clock::now());
         let progress = move |done, total| {

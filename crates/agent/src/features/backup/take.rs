@@ -191,6 +191,8 @@ async fn take(
         database.damage.suspect(pages.clone()).await;
     }
     let copied = copied.map_err(Failure::from)?.encrypted_to(keys);
+    let tables = Box::pin(super::table_files::for_index(database)).await;
+    let copied = apart(move || copied.with_index(tables)).await?;
     let (files, omitted) = Box::pin(super::tables::save(backups, &store, id)).await?;
     backups.change(|progress| progress.omitted = omitted);
     let copied = Arc::new(copied.with_files(files));

@@ -271,6 +271,7 @@ pub(super) async fn unpack(
         mapped: Default::default(),
         owner: owner(options),
         bin_dir: options.install.bin_dir(),
+        left_out: Default::default(),
     };
     let unpacked = ServerOptions { data_dir: data, ..options.clone() };
     with_store(node, folder, move |store| {

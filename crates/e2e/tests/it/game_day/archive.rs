@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use quorate_e2e::{Cluster, limits, local, needs};
 
 use super::Day;
-use crate::backups::{age, archive, folder, now};
+use crate::backups::{age, archive, folder};
 use crate::common::wait_alert;
 
 /// Segments of 4 MB: more than the 512 MB that a node always keeps.
@@ -242,24 +242,17 @@ fn a_table_is_dropped() -> Result<()> {
     let mut day =
         Day::begin("somebody drops the orders, which no status can know", Cluster::of(1))?;
     with_backup(&mut day, "")?;
-    let before = now(&day.cluster)?;
     day.sql("DROP TABLE orders")?;
 
     let page = day.runbook("on-call")?;
-    let into = day.cluster.dir().join("look");
-    let values = [("10 minutes ago", before.as_str()), ("/srv/look", &into.to_string_lossy())];
-    let said =
-        day.run(&page, "quorate restore --to \"10 minutes ago\" --into /srv/look", &values)?.0;
-    let command = |label: &str| {
-        let line = said.lines().find_map(|line| line.strip_prefix(label));
-        line.map(|line| line.trim().to_owned()).with_context(|| format!("no {label} in {said}"))
-    };
-    let cluster = format!("'{}'", day.connection_string()?);
-    let copy = command("Copy:")?.replace("<table>", "orders").replace("<database>", "postgres");
-    let copy = copy.replace("<the cluster>", &cluster);
-    day.types(&copy)?;
-    ensure!(day.types(&copy).is_err(), "the line ignores that the table exists");
-    day.types(command("Remove:")?.split(", then").next().unwrap_or_default())?;
+    let listed = day.run(&page, "quorate undo --list", &[])?.0;
+    let line = listed.lines().find(|line| line.ends_with("public.orders: dropped"));
+    let id =
+        line.and_then(|line| line.split_whitespace().nth(2)).with_context(|| listed.clone())?;
+    let values = [("730", id)];
+    ensure!(day.run(&page, "quorate undo 730", &values).is_err(), "no undo reverses a drop");
+    day.run(&page, "quorate restore --to 730 --table orders --as orders_before", &values)?;
+    day.run(&page, "quorate restore --to 730 --table orders", &values)?;
     day.run_all(&page, &["quorate events", "quorate logs --since 1h"])?;
     day.ends_well()
 }

@@ -86,12 +86,6 @@ impl Day {
         session(&self.cluster, &self.at)
     }
 
-    /// A connection string for such a session.
-    pub(crate) fn connection_string(&self) -> Result<String> {
-        let (gateway, login) = (self.cluster.node(&self.at)?.gateway(), self.cluster.login());
-        Ok(format!("postgresql://{}:{}@{gateway}/{}", login.user, login.password, login.database))
-    }
-
     /// Runs SQL in a session of its own. Returns the first value, if there is one.
     pub(crate) fn sql(&self, sql: &str) -> Result<String> {
         Ok(self.session()?.simple(sql)?.ok()?.value().unwrap_or_default())

@@ -9,13 +9,13 @@ use anyhow::{Result, bail};
 use quorate_agent::features::backup::restore::{Failed, Restore, Stage};
 use quorate_agent::features::backup::resume::interrupted_backup;
 use quorate_agent::node::wall_millis;
-use quorate_backup::{Plan, PlanError, Request};
+use quorate_backup::{Plan, PlanError, Request, Store};
 use quorate_core::backup::{BackupId, chain};
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::limits::BACKUP_CLOCKS_APART_MS;
-use quorate_core::{TimelineId, visible};
+use quorate_core::{Lsn, TimelineId, visible};
 use quorate_postgres::{Past, ServerOptions, kill_leftovers};
-use quorate_wal::{Goal, Time};
+use quorate_wal::{Goal, Stop, Time};
 use serde_json::{Value, json};
 
 use super::server::{self, Unmapped};
@@ -151,6 +151,51 @@ impl Source {
         Ok(Self { archive, plan, recovery: recovery.clone(), target })
     }
 
+    /// The moment before a position, from one backup of an archive that is open.
+    pub(in crate::cli) async fn before(
+        global: &Global,
+        archive: Opened,
+        at: Lsn,
+        backup: BackupId,
+    ) -> Result<Self> {
+        let recovery =
+            Recovery { to: Some(Goal::Position(at)), backup: Some(backup), ..Recovery::default() };
+        let plan = plan(global, &archive, recovery.request()).await?;
+        Ok(Self { archive, plan, recovery, target: at.to_string() })
+    }
+
+    /// Lets a held server replay up to a later stop.
+    pub(in crate::cli) async fn advance(&mut self, into: &Destination, stop: Stop) -> Result<()> {
+        let from = std::mem::replace(&mut self.plan.stop, stop).end;
+        let advanced = self.job(into, &BTreeMap::new()).advance(from).await;
+        advanced.map_err(|failed| anyhow::Error::msg(failed.text()))
+    }
+
+    fn job(&self, into: &Destination, tablespaces: &BTreeMap<String, PathBuf>) -> Restore {
+        let own = into.settings.iter().map(|(name, value)| (name.to_string(), value.to_string()));
+        // Autovacuum would fail at each table that is left out.
+        let quiet = self.plan.is_partial().then(|| ("autovacuum".to_owned(), "off".to_owned()));
+        Restore {
+            store: Arc::clone(&self.archive.store),
+            listing: self.archive.catalog.listing.clone(),
+            plan: self.plan.clone(),
+            options: into.options.clone(),
+            timeline: into.timeline,
+            settings: own.chain(quiet).chain(self.recovery.set.iter().cloned()).collect(),
+            tablespaces: tablespaces.clone(),
+        }
+    }
+
+    /// The bytes of the backups that the plan leaves out.
+    async fn bytes_left_out(&self) -> Result<u64> {
+        let (plan, listing) = (self.plan.clone(), &self.archive.catalog.listing);
+        let chain: Vec<_> = chain(listing, &plan.backup).into_iter().flatten().cloned().collect();
+        let sum = move |store: &Arc<dyn Store>| {
+            Ok(chain.iter().map(|it| plan.bytes_left_out(&**store, it)).sum())
+        };
+        archive::apart(&self.archive.store, sum).await
+    }
+
     /// Restores, and prints progress and the result.
     pub(in crate::cli) async fn restore(
         &mut self,
@@ -179,7 +224,11 @@ impl Source {
                     let (backup, target) = (self.plan.backup.id, self.target.clone());
                     let timeline = self.archive.catalog.listing.lineage.timeline;
                     let tablespaces = places;
-                    let doubts = Box::pin(super::collations::doubts(&past)).await;
+                    // That check reads indexes, which may be left out.
+                    let doubts = match self.plan.is_partial() || self.plan.is_held {
+                        true => Vec::new(),
+                        false => Box::pin(super::collations::doubts(&past)).await,
+                    };
                     doubts.iter().cloned().for_each(&mut note);
                     let shown = Shown {
                         past,
@@ -191,7 +240,7 @@ impl Source {
                         notes,
                         doubts,
                     };
-                    if !global.json {
+                    if !global.json && !self.plan.is_held {
                         println!("{}", shown.text());
                     }
                     return Ok(shown);
@@ -262,25 +311,19 @@ impl Source {
         let (listing, backup) = (&self.archive.catalog.listing, &self.plan.backup);
         let options = &into.options;
         let dir = options.data_dir.parent().unwrap_or(&options.data_dir);
-        let size = chain(listing, backup).into_iter().flatten().map(|backup| backup.bytes).sum();
+        let size: u64 =
+            chain(listing, backup).into_iter().flatten().map(|backup| backup.bytes).sum();
         // Only the compressed size of each tablespace is known.
         let stored = |oid: &String| backup.files.get(&format!("{oid}.tar.zst"));
         let elsewhere = tablespaces.keys().filter_map(stored).sum::<u64>() as f64;
         let elsewhere = backup.bytes as f64 * elsewhere / backup.stored.max(1) as f64;
         let room = quorate_backup::room_to_unpack(listing, backup).saturating_sub(elsewhere as u64);
-        let own = into.settings.iter().map(|(name, value)| (name.to_string(), value.to_string()));
-        let restore = Restore {
-            store: Arc::clone(&self.archive.store),
-            listing: listing.clone(),
-            plan: self.plan.clone(),
-            options: options.clone(),
-            timeline: into.timeline,
-            settings: own.chain(self.recovery.set.iter().cloned()).collect(),
-            tablespaces: tablespaces.clone(),
-        };
+        let left_out = self.bytes_left_out().await?;
+        let room = (room as f64 * (1.0 - left_out as f64 / size.max(1) as f64)) as u64;
+        let restore = self.job(into, tablespaces);
         let (_marker, begin) = server::claim(&restore, dir, room).await?;
         let ran = tokio::select! {
-            ran = restore.run(begin, progress(global.clone(), backup.id, size)) => ran,
+            ran = restore.run(begin, progress(global.clone(), backup.id, size, left_out)) => ran,
             _ = tokio::signal::ctrl_c() => {
                 let _ = kill_leftovers(options);
                 Err(Failed::Interrupted("a signal interrupted the restore.".to_owned()))
@@ -295,7 +338,7 @@ impl Source {
     }
 }
 
-fn progress(global: Global, id: BackupId, size: u64) -> impl FnMut(Stage) + Send {
+fn progress(global: Global, id: BackupId, size: u64, left_out: u64) -> impl FnMut(Stage) + Send {
     move |stage| match stage {
         Stage::Copying(done, total) => {
             show(&global, &format!("copying backup {id}: {} of {}", bytes(done), bytes(total)));
@@ -303,7 +346,14 @@ fn progress(global: Global, id: BackupId, size: u64) -> impl FnMut(Stage) + Send
         Stage::Copied(_) if global.json => {}
         Stage::Copied(took) => {
             show(&global, "");
-            println!("copied backup {id}: {} in {}", bytes(size), seconds(took));
+            let part =
+                (left_out > 0).then(|| format!("{} of ", bytes(size.saturating_sub(left_out))));
+            println!(
+                "copied backup {id}: {}{} in {}",
+                part.unwrap_or_default(),
+                bytes(size),
+                seconds(took)
+            );
         }
         Stage::Replaying(at, left) => {
             let left = bytes(left);

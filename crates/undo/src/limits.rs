@@ -1,0 +1,17 @@
+//! The limits of this crate, with their reasons.
+
+/// Bytes of a file that go to a server at once.
+pub(crate) const CHUNK_BYTES: u64 = 1 << 16;
+/// Most attempts of an undo. Each one after the first skips more rows for their foreign keys, or follows a
+/// deadlock.
+pub(crate) const ATTEMPTS_MAX: usize = 20;
+/// Most rows that an undo skips for their foreign keys, because the command keeps their numbers.
+pub(crate) const BLOCKED_MAX: usize = 100_000;
+/// Most passes over the rows whose unique values others still hold. One row may free the value of the next.
+pub(crate) const UNIQUE_PASSES_MAX: u32 = 10;
+/// Changes and conflicts of each table that a report shows.
+pub(crate) const SAMPLE_ROWS: usize = 3;
+/// Characters of one such line.
+pub(crate) const SAMPLE_CHARACTERS: usize = 160;
+/// A transaction with fewer rows is listed only for a named table.
+pub(crate) const LARGE_ROWS: u64 = 10;

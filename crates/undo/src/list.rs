@@ -1,0 +1,216 @@
+//! Picks the transactions that may be a mistake, and names their tables. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_backup::TableFiles;
+use quorate_wal::{Changed, Committed, Relation, Time};
+use serde::Serialize;
+
+use crate::limits::LARGE_ROWS;
+use crate::{Name, Wanted};
+
+/// The OIDs of a database and of its table.
+type Id = (u32, u32);
+
+/// Lower numbers are those of catalogs.
+const FIRST_USERS_OID: u32 = 16384;
+
+/// One transaction.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Line {
+    /// When it committed.
+    pub time: String,
+    /// Its ID.
+    pub id: u32,
+    /// Its tables.
+    pub tables: Vec<TableChange>,
+}
+
+/// What a transaction has done to one table. A partition counts as its partitioned table.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct TableChange {
+    /// `None` if neither the writer nor a backup knows it.
+    pub database: Option<String>,
+    /// `None` if neither the writer nor a backup knows its file.
+    pub table: Option<String>,
+    /// Its inserted rows.
+    pub inserted: u64,
+    /// Its updates.
+    pub updated: u64,
+    /// Its deleted rows.
+    pub deleted: u64,
+    /// Whether it was dropped.
+    pub is_dropped: bool,
+    /// Whether it got a new file, as by `TRUNCATE`, `VACUUM FULL` and some forms of `ALTER TABLE`.
+    pub is_truncated: bool,
+}
+
+/// Keeps the largest transactions, and the last drops and truncations.
+#[derive(Debug)]
+pub struct List {
+    tables: BTreeMap<Id, TableFiles>,
+    /// Those that exist now.
+    live: BTreeSet<Id>,
+    /// The tables of all known files. `None` for a TOAST table or an index.
+    files: BTreeMap<Relation, Option<Id>>,
+    only: Option<BTreeSet<Id>>,
+    most: usize,
+    /// By their rows and their order.
+    large: BTreeMap<(u64, u64), Line>,
+    /// By their order.
+    drops: BTreeMap<u64, Line>,
+    seen: u64,
+}
+
+impl List {
+    /// `former` has the tables of backups, oldest first. At most `most` lines of each kind are kept.
+    pub fn new(
+        former: Vec<TableFiles>,
+        live: Vec<TableFiles>,
+        only: Option<&Wanted>,
+        most: usize,
+    ) -> Self {
+        let id = |table: &TableFiles| (table.database_oid, table.oid);
+        let live_ids = live.iter().map(id).collect();
+        let all = [former, live].concat();
+        let files = all.iter().flat_map(|table| {
+            table
+                .relations()
+                .map(move |file| (file, (table.heap() == Some(file)).then(|| id(table))))
+        });
+        Self {
+            files: files.collect(),
+            only: only.map(|wanted| wanted.tables(&all).into_iter().map(id).collect()),
+            tables: all.into_iter().map(|table| (id(&table), table)).collect(),
+            live: live_ids,
+            most,
+            large: BTreeMap::new(),
+            drops: BTreeMap::new(),
+            seen: 0,
+        }
+    }
+
+    /// Whether it is to show a table that nobody knows.
+    pub fn lacks_table(&self) -> bool {
+        self.only.as_ref().is_some_and(BTreeSet::is_empty)
+    }
+
+    /// Takes the next commit, unless it is older than `since`.
+    pub fn see(&mut self, commit: &Committed, since: Time) {
+        let changed = &commit.changed;
+        let least = if self.only.is_some() { 1 } else { LARGE_ROWS };
+        let is_small = changed.rows.values().map(quorate_wal::Rows::count).sum::<u64>() < least;
+        if commit.time < since || is_small && changed.dropped.is_empty() {
+            return;
+        }
+        let mut changes = self.changes(changed);
+        if let Some(only) = &self.only {
+            changes.retain(|id, _| id.is_some_and(|id| only.contains(&id)));
+        }
+        let rows = changes.values().map(|it| it.inserted + it.updated + it.deleted).sum();
+        let drops = changes.values().any(|it| it.is_dropped || it.is_truncated);
+        let line =
+            Line { time: commit.time.to_string(), id: commit.id, tables: self.named(changes) };
+        self.seen += 1;
+        if drops {
+            self.drops.insert(self.seen, line);
+        } else if rows >= least {
+            self.large.insert((rows, self.seen), line);
+        }
+        if self.drops.len() > self.most {
+            self.drops.pop_first();
+        }
+        if self.large.len() > self.most {
+            self.large.pop_first();
+        }
+    }
+
+    /// The lines, oldest first.
+    pub fn finish(mut self) -> Vec<Line> {
+        self.drops.extend(self.large.into_iter().map(|((_, order), line)| (order, line)));
+        self.drops.into_values().collect()
+    }
+
+    fn changes(&self, changed: &Changed) -> BTreeMap<Option<Id>, TableChange> {
+        let mut all: BTreeMap<Option<Id>, TableChange> = BTreeMap::new();
+        for (file, rows) in changed.rows.iter().filter(|(file, _)| file.2 >= FIRST_USERS_OID) {
+            let table = self.files.get(file);
+            if table != Some(&None) {
+                let change = all.entry(table.copied().flatten()).or_default();
+                change.inserted += rows.inserted;
+                change.updated += rows.updated;
+                change.deleted += rows.deleted;
+            }
+        }
+        let known = changed
+            .dropped
+            .iter()
+            .chain(&changed.created)
+            .filter_map(|file| *self.files.get(file)?);
+        let mut known: BTreeSet<Id> = known.filter(|id| changed.locked.contains(id)).collect();
+        let is_unknown = changed.dropped.iter().any(|file| !self.files.contains_key(file));
+        // A file that was made after the last backup, and is gone now, shows its table only by the lock.
+        if is_unknown && known.is_empty() {
+            let fits = |id: &&Id| !self.live.contains(id) || !changed.created.is_empty();
+            known.extend(
+                changed.locked.iter().filter(|id| self.tables.contains_key(id)).filter(fits),
+            );
+            if changed.created.is_empty()
+                && !changed.locked.iter().any(|id| self.tables.contains_key(id))
+            {
+                all.entry(None).or_default().is_dropped = true;
+            }
+        }
+        for id in known {
+            let is_replaced = self.live.contains(&id) || !changed.created.is_empty();
+            let change = all.entry(Some(id)).or_default();
+            (change.is_truncated, change.is_dropped) = (is_replaced, !is_replaced);
+        }
+        all
+    }
+
+    fn named(&self, changes: BTreeMap<Option<Id>, TableChange>) -> Vec<TableChange> {
+        let mut all: BTreeMap<_, TableChange> = BTreeMap::new();
+        for (id, change) in changes {
+            let mut table = id.and_then(|id| self.tables.get(&id));
+            // Only a partitioned table has no file. A dropped partition keeps its own name.
+            while let Some(parent) =
+                table.and_then(|it| self.tables.get(&(it.database_oid, *it.parents.first()?)))
+                && parent.file.is_none()
+                && !change.is_dropped
+                && !change.is_truncated
+            {
+                table = Some(parent);
+            }
+            let (database, table) =
+                table.map(|it| (it.database.clone(), Name::of(it).to_string())).unzip();
+            let sum = all.entry((database.clone(), table.clone())).or_default();
+            *sum = TableChange {
+                database,
+                table,
+                inserted: sum.inserted + change.inserted,
+                updated: sum.updated + change.updated,
+                deleted: sum.deleted + change.deleted,
+                ..change
+            };
+        }
+        all.into_values().collect()
+    }
+}
+
+impl TableChange {
+    /// Such as `public.orders: 20 updated, 3 deleted`.
+    pub fn words(&self) -> String {
+        let counts =
+            [(self.inserted, "inserted"), (self.updated, "updated"), (self.deleted, "deleted")];
+        let counts = counts
+            .into_iter()
+            .filter(|(rows, _)| *rows > 0)
+            .map(|(rows, verb)| format!("{rows} {verb}"));
+        let fates = [(self.is_dropped, "dropped"), (self.is_truncated, "truncated or rewritten")];
+        let fates =
+            fates.into_iter().filter(|(applies, _)| *applies).map(|(_, fate)| fate.to_owned());
+        let table = self.table.as_deref().unwrap_or("an unknown table");
+        format!("{table}: {}", Vec::from_iter(fates.chain(counts)).join(", "))
+    }
+}

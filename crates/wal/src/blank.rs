@@ -1,0 +1,131 @@
+//! Turns the records of relations that a restore leaves out into records without effect.
+//!
+//! Otherwise replay would create those files, with only the pages that have changed since the backup. A
+//! blank record keeps its length, its transaction and its link to the record before, so no position
+//! changes.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use quorate_core::Lsn;
+use quorate_core::limits::WAL_PAGE_BYTES;
+
+use crate::reader::{CHECKSUM_AT, RECORD_HEADER, page_header_bytes};
+use crate::{Reader, Record, Relation};
+
+const XLOG_NOOP: u8 = 0x20;
+const LONG_DATA: u8 = 254;
+/// The record's header, and the mark and the length of its data.
+const HEAD: usize = RECORD_HEADER + 5;
+
+/// The relations that a restore leaves out, and what it must know about their records.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LeftOut {
+    relations: BTreeSet<Relation>,
+    /// Their records that cross the end of a segment, so that no one segment shows them.
+    crossing: Vec<Blank>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Blank {
+    at: Lsn,
+    end: Lsn,
+    previous: Lsn,
+    length: u32,
+    xid: u32,
+}
+
+impl LeftOut {
+    /// Give it all records that the restore replays, with [`Self::see`].
+    pub fn new(relations: BTreeSet<Relation>) -> Self {
+        Self { relations, crossing: Vec::new() }
+    }
+
+    /// None for a whole restore.
+    pub fn relations(&self) -> &BTreeSet<Relation> {
+        &self.relations
+    }
+
+    /// Takes a record with its footprint. In doubt nothing is left out any more, and it breaks.
+    pub fn see(&mut self, record: &Record, segment_bytes: u64) -> ControlFlow<()> {
+        match self.is_left_out(record) {
+            None => {
+                *self = Self::default();
+                return ControlFlow::Break(());
+            }
+            Some(true) if record.at.0 / segment_bytes != (record.end.0 - 1) / segment_bytes => {
+                self.crossing.push(Blank::of(record));
+            }
+            Some(_) => {}
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// `None`: the record may need both kept and left-out files.
+    fn is_left_out(&self, record: &Record) -> Option<bool> {
+        let files = &record.footprint.as_ref().filter(|it| !it.is_opaque)?.files;
+        let left_out = files.iter().filter(|it| self.relations.contains(it)).count();
+        (left_out == 0 || left_out == files.len()).then_some(left_out > 0)
+    }
+
+    /// Blanks the records in the first bytes of the segment that begins at `begin`.
+    pub fn blank(&self, bytes: &mut [u8], begin: Lsn, segment_bytes: u64) {
+        let end = Lsn(begin.0 + segment_bytes);
+        let crossing = self.crossing.iter().filter(|it| it.at < end && it.end > begin);
+        let mut blanks: Vec<Blank> = crossing.copied().collect();
+        // Where this reader finds no more WAL, PostgreSQL finds none either.
+        let _ = Reader::with_footprints(begin, segment_bytes).push(bytes, &mut |record| {
+            blanks.extend((self.is_left_out(&record) == Some(true)).then(|| Blank::of(&record)));
+            ControlFlow::Continue(())
+        });
+        for blank in blanks {
+            blank.write(bytes, begin, segment_bytes);
+        }
+    }
+}
+
+impl Blank {
+    fn of(record: &Record) -> Self {
+        let Record { at, end, previous, length, xid, .. } = *record;
+        Self { at, end, previous, length, xid }
+    }
+
+    /// Zeros follow. A record that names a file is longer than this.
+    fn head(&self) -> [u8; HEAD] {
+        static ZEROS: [u8; 4096] = [0; 4096];
+        let data = self.length.saturating_sub(HEAD as u32);
+        let mut head = [0; HEAD];
+        head[..4].copy_from_slice(&self.length.to_ne_bytes());
+        head[4..8].copy_from_slice(&self.xid.to_ne_bytes());
+        head[8..16].copy_from_slice(&self.previous.0.to_ne_bytes());
+        head[16] = XLOG_NOOP;
+        head[RECORD_HEADER] = LONG_DATA;
+        head[RECORD_HEADER + 1..].copy_from_slice(&data.to_ne_bytes());
+        let mut checksum = crc32c::crc32c(&head[RECORD_HEADER..]);
+        for done in (0..data as usize).step_by(ZEROS.len()) {
+            let zeros = &ZEROS[..ZEROS.len().min(data as usize - done)];
+            checksum = crc32c::crc32c_append(checksum, zeros);
+        }
+        let checksum = crc32c::crc32c_append(checksum, &head[..CHECKSUM_AT]);
+        head[CHECKSUM_AT..RECORD_HEADER].copy_from_slice(&checksum.to_ne_bytes());
+        head
+    }
+
+    /// Writes those of its parts between the pages' headers that lie in `bytes`.
+    fn write(&self, bytes: &mut [u8], begin: Lsn, segment_bytes: u64) {
+        let head = self.head();
+        let (mut at, mut done) = (self.at.0, 0);
+        while done < u64::from(self.length) {
+            let length = (WAL_PAGE_BYTES - at % WAL_PAGE_BYTES).min(u64::from(self.length) - done);
+            if let Some(rest) = at.checked_sub(begin.0).and_then(|it| bytes.get_mut(it as usize..))
+            {
+                let room = rest.len().min(length as usize);
+                let part = &mut rest[..room];
+                part.fill(0);
+                part.iter_mut().zip(head.iter().skip(done as usize)).for_each(|(to, it)| *to = *it);
+            }
+            done += length;
+            at += length + page_header_bytes(at + length, segment_bytes);
+        }
+    }
+}

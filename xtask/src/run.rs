@@ -76,7 +76,7 @@ impl Bench {
         if is(&["stack"]) || has("--cases") {
             install_missing("iptables")?;
         }
-        if is(&["backup"]) {
+        if is(&["backup", "undo"]) {
             install_missing("pgbackrest")?;
         }
         let patroni = has("--patroni").then(patroni).transpose()?;

@@ -12,6 +12,9 @@ pub enum Error {
     /// A server has rejected a statement, or cannot be reached.
     #[error(transparent)]
     Sql(#[from] quorate_sql::Error),
+    /// The archive cannot be read.
+    #[error(transparent)]
+    Archive(#[from] quorate_backup::Error),
     /// A file of this host cannot be read or written.
     #[error("cannot use {}: {source}", path.display())]
     File {

@@ -14,7 +14,7 @@
 //!   `quorate/src/cli/undo.rs`
 //! - A table or a schema: `deliver.rs` → `load.rs`, `grants.rs`. A database: `database.rs`
 //! - An undo: `difference.rs` → `apply.rs` → `reverse.rs`, `foreign_keys.rs` → `report.rs`
-//! - The list of recent transactions: `list.rs`
+//! - The list of recent transactions: `recent.rs` → `list.rs`
 
 mod apply;
 mod catalogs;
@@ -28,6 +28,7 @@ mod limits;
 mod list;
 mod load;
 mod programs;
+mod recent;
 mod report;
 mod reverse;
 mod table;
@@ -37,6 +38,7 @@ pub use apply::Undo;
 pub use deliver::{Delivered, Delivery};
 pub use difference::Difference;
 pub use error::Error;
-pub use list::{Line, List, TableChange};
+pub use list::{Line, TableChange};
+pub use recent::{LINES, Recent, Search, unbroken_backups};
 pub use report::TableReport;
 pub use wanted::{Name, Wanted};

@@ -15,3 +15,5 @@ pub(crate) const SAMPLE_ROWS: usize = 3;
 pub(crate) const SAMPLE_CHARACTERS: usize = 160;
 /// A transaction with fewer rows is listed only for a named table.
 pub(crate) const LARGE_ROWS: u64 = 10;
+/// Tables that one line of the list names. JSON has all.
+pub(crate) const TABLES_SHOWN_MAX: usize = 4;

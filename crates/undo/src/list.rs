@@ -6,7 +6,7 @@ use quorate_backup::TableFiles;
 use quorate_wal::{Changed, Committed, Relation, Time};
 use serde::Serialize;
 
-use crate::limits::LARGE_ROWS;
+use crate::limits::{LARGE_ROWS, TABLES_SHOWN_MAX};
 use crate::{Name, Wanted};
 
 /// The OIDs of a database and of its table.
@@ -47,7 +47,7 @@ pub struct TableChange {
 
 /// Keeps the largest transactions, and the last drops and truncations.
 #[derive(Debug)]
-pub struct List {
+pub(crate) struct List {
     tables: BTreeMap<Id, TableFiles>,
     /// Those that exist now.
     live: BTreeSet<Id>,
@@ -64,7 +64,7 @@ pub struct List {
 
 impl List {
     /// `former` has the tables of backups, oldest first. At most `most` lines of each kind are kept.
-    pub fn new(
+    pub(crate) fn new(
         former: Vec<TableFiles>,
         live: Vec<TableFiles>,
         only: Option<&Wanted>,
@@ -91,12 +91,12 @@ impl List {
     }
 
     /// Whether it is to show a table that nobody knows.
-    pub fn lacks_table(&self) -> bool {
+    pub(crate) fn lacks_table(&self) -> bool {
         self.only.as_ref().is_some_and(BTreeSet::is_empty)
     }
 
     /// Takes the next commit, unless it is older than `since`.
-    pub fn see(&mut self, commit: &Committed, since: Time) {
+    pub(crate) fn see(&mut self, commit: &Committed, since: Time) {
         let changed = &commit.changed;
         let least = if self.only.is_some() { 1 } else { LARGE_ROWS };
         let is_small = changed.rows.values().map(quorate_wal::Rows::count).sum::<u64>() < least;
@@ -126,7 +126,7 @@ impl List {
     }
 
     /// The lines, oldest first.
-    pub fn finish(mut self) -> Vec<Line> {
+    pub(crate) fn finish(mut self) -> Vec<Line> {
         self.drops.extend(self.large.into_iter().map(|((_, order), line)| (order, line)));
         self.drops.into_values().collect()
     }
@@ -198,9 +198,25 @@ impl List {
     }
 }
 
+impl Line {
+    /// Its database, or a dash if that is unknown.
+    pub fn database(&self) -> &str {
+        self.tables.iter().find_map(|it| it.database.as_deref()).unwrap_or("-")
+    }
+
+    /// The changes of its first tables.
+    pub fn words(&self) -> String {
+        let mut all =
+            Vec::from_iter(self.tables.iter().take(TABLES_SHOWN_MAX).map(TableChange::words));
+        let more = self.tables.len() - all.len();
+        all.extend((more > 0).then(|| format!("{more} more")));
+        all.join("; ")
+    }
+}
+
 impl TableChange {
     /// Such as `public.orders: 20 updated, 3 deleted`.
-    pub fn words(&self) -> String {
+    fn words(&self) -> String {
         let counts =
             [(self.inserted, "inserted"), (self.updated, "updated"), (self.deleted, "deleted")];
         let counts = counts

@@ -325,6 +325,24 @@ pub async fn report(backups: &Backups) -> Result<BackupsReport, String> {
     })
 }
 
+/// Runs an operator's request that reads the archive's contents, in a thread of its own.
+///
+/// # Errors
+/// One sentence about why the archive cannot be read.
+pub async fn with_catalog<T: Send + 'static>(
+    backups: &Backups,
+    work: impl FnOnce(&dyn Store, &Catalog) -> T + Send + 'static,
+) -> Result<T, String> {
+    let (place, state) = (Place::of(&backups.node)?, backups.node.parts.consensus.state());
+    check_own(backups)?;
+    let read = move || {
+        let store = place.open()?;
+        let catalog = quorate_backup::catalog(&*store)?.of_cluster(&*store, &state.authority)?;
+        Ok(work(&*store, &catalog))
+    };
+    asked(backups, read).await
+}
+
 async fn read_report(backups: &Backups) -> Result<BackupsReport, String> {
     let (place, state) = (Place::of(&backups.node)?, backups.node.parts.consensus.state());
     check_own(backups)?;

@@ -17,6 +17,7 @@ use workload::Workload;
 
 use super::{DemoArgs, Global, api_client, operate, show};
 
+mod mistake;
 mod regions;
 mod tables;
 mod workload;
@@ -299,6 +300,9 @@ async fn run_demo(demo: &mut Demo, args: &DemoArgs, began: Instant) -> Result<()
     }
     print_now(&format!("three nodes after {:.1} s\n", began.elapsed().as_secs_f64()));
     operate::print_status(&demo.global(0)).await?;
+    if args.mistake {
+        Box::pin(mistake::show(demo)).await?;
+    }
     guide(demo, &password).await;
     watch(demo, args, &workload).await
 }

@@ -543,9 +543,12 @@ pub struct DemoArgs {
     /// Kill the writer's PostgreSQL once, to show a failover.
     #[arg(long)]
     pub hurt: bool,
+    /// Run an UPDATE without WHERE, find it, and undo it.
+    #[arg(long)]
+    pub mistake: bool,
     /// Show this many regions instead (2 to 4): they all write during a network partition, and then
     /// converge.
-    #[arg(long, value_parser = clap::value_parser!(u8).range(2..=4), conflicts_with_all = ["seconds", "hurt"])]
+    #[arg(long, value_parser = clap::value_parser!(u8).range(2..=4), conflicts_with_all = ["seconds", "hurt", "mistake"])]
     pub regions: Option<u8>,
     /// Directory of PostgreSQL's programs.
     #[arg(long)]

@@ -8,6 +8,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
+use quorate_agent::features::backup::table_files;
 use quorate_core::visible;
 use quorate_undo::{Difference, Name, TableReport, Undo, Wanted};
 use quorate_wal::{Committed, Time};
@@ -16,7 +17,7 @@ use serde_json::json;
 use super::api_client::Failure;
 use super::archive::{self, ArchiveArgs};
 use super::backup::show;
-use super::restore::live::{self, Live};
+use super::restore::live::Live;
 use super::restore::partial::{self, Scratch};
 use super::restore::source::{Destination, Source, say};
 use super::{Global, moment, operate};
@@ -45,7 +46,7 @@ pub struct UndoArgs {
     #[arg(long, value_name = "TIME", default_value = "1 hour ago", value_parser = since, conflicts_with = "ids")]
     since: Time,
     /// With --list: the most lines of each kind.
-    #[arg(long, value_name = "LINES", default_value_t = 20, conflicts_with = "ids")]
+    #[arg(long, value_name = "LINES", default_value_t = quorate_undo::LINES, conflicts_with = "ids")]
     limit: u16,
     /// Undo the other rows if later writes conflict with some. Default: a conflict aborts the undo.
     #[arg(long, conflicts_with = "list")]
@@ -173,7 +174,8 @@ async fn step_through(
             source.advance(into, commit.before).await?;
         }
         let listed =
-            live::tables(&past, Some(difference.database()).filter(|it| !it.is_empty())).await?;
+            table_files::of_server(&past, Some(difference.database()).filter(|it| !it.is_empty()))
+                .await?;
         if !partial::lacking(source, wanted, &listed).is_empty() {
             return Ok(None);
         }

@@ -28,6 +28,7 @@ pub(crate) mod picture;
 pub(crate) mod redaction;
 mod searches;
 mod summary;
+mod transactions;
 pub(crate) mod trend;
 mod verdict;
 mod view;
@@ -74,6 +75,7 @@ pub(crate) fn routes(meter: Meter) -> Router<Api> {
         .route("/page/{view}", get(index))
         .route("/page/live", get(watch))
         .route("/page/drill", get(report))
+        .route("/page/transactions", get(transactions::page))
         .route("/page/act", get(ask).post(perform))
         .route("/runbooks/{name}", get(runbook))
         .route(assets::STYLE.path, get(async || assets::STYLE.answer()))

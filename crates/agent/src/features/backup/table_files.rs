@@ -9,24 +9,30 @@ use crate::shared::limits::INDEX_DATABASE_WAIT;
 
 const DATABASES: &str = "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2";
 
-/// The databases that accept connections.
-///
-/// # Errors
-/// Any [`Error`].
-pub async fn databases(server: &Server) -> Result<Vec<String>, Error> {
+async fn databases(server: &Server) -> Result<Vec<String>, Error> {
     server.open().await?.list(DATABASES, &[]).await
 }
 
-/// The users' tables of one database.
-///
-/// # Errors
-/// Any [`Error`].
-pub async fn of_database(server: &Server, name: &str) -> Result<Vec<TableFiles>, Error> {
+async fn of_database(server: &Server, name: &str) -> Result<Vec<TableFiles>, Error> {
     server.database(name).open().await?.list(TABLES_QUERY, &[]).await
 }
 
+/// The users' tables of one database, or of all that accept connections.
+///
+/// # Errors
+/// Any [`Error`].
+pub async fn of_server(server: &Server, only: Option<&str>) -> Result<Vec<TableFiles>, Error> {
+    let mut all = Vec::new();
+    for name in databases(server).await? {
+        if only.is_none_or(|only| only == name) {
+            all.extend(of_database(server, &name).await?);
+        }
+    }
+    Ok(all)
+}
+
 /// Leaves out a database that does not answer, because a restore keeps what no index lists.
-pub(super) async fn for_index(database: &Database) -> Vec<TableFiles> {
+pub async fn for_index(database: &Database) -> Vec<TableFiles> {
     let server = Server::local("PostgreSQL", database.admin.quiet_login("postgres").await);
     let names = timeout(INDEX_DATABASE_WAIT, Box::pin(databases(&server))).await;
     let mut all = Vec::new();

@@ -66,6 +66,8 @@ pub(crate) enum Bench {
     Lag(lag::Options),
     /// Archive, backup and restore, compared with pgBackRest on the same database.
     Backup(backup::Options),
+    /// A restore of one table and an undo, compared with a whole restore, and with pgBackRest and pg_dump.
+    Undo(backup::one_table::Options),
     /// Apply speed, replication lag, memory and a join of regions, compared with a subscription.
     Regions(regions::Options),
     /// Speed, repair and memory of quorum tables, compared with dynalite.
@@ -151,6 +153,7 @@ fn main() -> Result<()> {
         Bench::Size(options) => size::run(&options),
         Bench::PassBytes { server } => gateway::bare::run(&server),
         Bench::Backup(options) => backup::run(&options),
+        Bench::Undo(options) => backup::one_table::run(&options),
         Bench::Lag(options) => lag::run(&options),
         Bench::Regions(options) => regions::run(&options),
         Bench::Tables(options) => tables::run(&options),

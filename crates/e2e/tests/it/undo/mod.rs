@@ -4,10 +4,12 @@ mod partial;
 mod random;
 mod tables;
 
+use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixStream;
 
 use anyhow::{Context, Result, ensure};
-use quorate_e2e::Cluster;
+use quorate_e2e::{Cluster, limits};
 use serde_json::{Value, json};
 
 use crate::backups::archive;
@@ -253,5 +255,29 @@ fn no_code_of_a_table_runs_as_a_superuser() -> Result<()> {
         sql(&cluster, "SET ROLE app; SELECT count(*) FROM beside")? == "0",
         "its policy was forced"
     );
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn the_page_lists_transactions_only_after_a_login() -> Result<()> {
+    let cluster = backed_up(r#"CREATE TABLE "<b>" (id int)"#)?;
+    let id = transaction(&cluster, r#"INSERT INTO "<b>" SELECT generate_series(1, 30)"#)?;
+    let node = cluster.node("n1")?;
+    cluster.wait_until(limits::RECOVER, "the page has the transaction", || {
+        // The control socket admits only operators.
+        let mut socket = UnixStream::connect(node.dir().join("control.sock")).ok()?;
+        write!(
+            socket,
+            "GET /page/transactions HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n\r\n"
+        )
+        .ok()?;
+        let page = std::io::read_to_string(socket).ok()?;
+        (page.contains(&format!(">{id}<")) && page.contains("&lt;b&gt;&quot;: 30 inserted"))
+            .then_some(())
+    })?;
+    let public = quorate_e2e::status::get(node.web(), "/page/transactions").unwrap_or_default();
+    ensure!(!public.contains("inserted"), "{public}");
+    ensure!(quorate_e2e::status::get(node.web(), "/page/backups")?.contains("/page/transactions"));
     Ok(())
 }

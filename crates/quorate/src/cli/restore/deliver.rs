@@ -135,6 +135,7 @@ async fn check_free(gateway: &Server, wanted: &Wanted, new: Option<&Name>) -> Re
 pub(in crate::cli) fn failed(error: quorate_undo::Error) -> anyhow::Error {
     match error {
         quorate_undo::Error::Refused(_) => Failure::Refused(error.to_string()).into(),
+        quorate_undo::Error::Archive(error) => crate::cli::archive::failed(error),
         other => other.into(),
     }
 }

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use quorate_agent::features::backup::table_files;
-use quorate_backup::TableFiles;
 use quorate_postgres::{Admin, SUPERUSER, ServerOptions};
 use quorate_server::config::Config;
 use quorate_sql::Server;
@@ -38,15 +36,4 @@ impl Live {
         login.options("-c quorate.mode=direct");
         Ok(Self { gateway: Server::local("the writer", login), options })
     }
-}
-
-/// The tables of one database, or of all.
-pub(in crate::cli) async fn tables(server: &Server, only: Option<&str>) -> Result<Vec<TableFiles>> {
-    let mut all = Vec::new();
-    for name in table_files::databases(server).await? {
-        if only.is_none_or(|only| only == name) {
-            all.extend(table_files::of_database(server, &name).await?);
-        }
-    }
-    Ok(all)
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
+use quorate_agent::features::backup::table_files;
 use quorate_backup::{TableFiles, indexed_tables};
 use quorate_core::backup::BackupRecord;
 use quorate_postgres::{Admin, SPARE_MEMORY, ServerOptions, discard_restore};
@@ -13,9 +14,9 @@ use quorate_sql::Server;
 use quorate_undo::Wanted;
 use quorate_wal::Relation;
 
+use super::hinted;
 use super::server::{self, Unmapped};
 use super::source::{Destination, Shown, Source, say};
-use super::{hinted, live};
 use crate::cli::backup::show;
 use crate::cli::{Global, archive};
 
@@ -133,7 +134,7 @@ pub(super) async fn restore(
     loop {
         leave_out(global, source, unwanted.clone()).await?;
         let shown = Box::pin(source.restore(global, into)).await?;
-        let listed = live::tables(&login(&into.options).await, wanted.database()).await?;
+        let listed = table_files::of_server(&login(&into.options).await, wanted.database()).await?;
         let lacking = lacking(source, wanted, &listed);
         if lacking.is_empty() {
             return Ok((shown, listed));

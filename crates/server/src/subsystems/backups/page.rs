@@ -43,6 +43,8 @@ fn backups(status: &ClusterStatus) -> Markup {
                 " The restore drill of " (moment(drill.at)) " " (prose(&drill.sentence)) "."
             },
         } }
+        p { "After a mistake, log in and see "
+            a href="/page/transactions" { "the last hour's large transactions" } "." }
     }
 }
 

@@ -19,6 +19,7 @@ use load::{Samples, archived, percentile, pgbench, wal_end};
 use pgbackrest::{PgBackRest, pg_ctl};
 
 mod load;
+pub(crate) mod one_table;
 mod pgbackrest;
 
 /// Longest wait for one step.

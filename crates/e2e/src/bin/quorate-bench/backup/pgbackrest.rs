@@ -69,6 +69,15 @@ impl PgBackRest {
     /// Restores the backup and replays all WAL, asynchronously with more than one process. Returns the
     /// two durations, and the restored server's answer to `sql`.
     pub(super) fn restore(&self, processes: u8, sql: &str) -> Result<(Duration, Duration, String)> {
+        self.restore_for(processes, |socket| local::one(socket, sql))
+    }
+
+    /// The same, with any work on the restored server's socket.
+    pub(super) fn restore_for<T>(
+        &self,
+        processes: u8,
+        work: impl FnOnce(&Path) -> Result<T>,
+    ) -> Result<(Duration, Duration, T)> {
         let data = self.dir.join("data");
         let place = format!("--pg1-path={} --process-max={processes}", data.display());
         let copied = self.run(&format!("{place} --archive-mode=off restore"))?;
@@ -85,7 +94,7 @@ impl PgBackRest {
         let ended =
             || local::one(&self.dir, "SELECT pg_is_in_recovery()").is_ok_and(|is| is == "f");
         until("pgBackRest's restore has replayed its WAL", || Ok(ended()))?;
-        let (replayed, answer) = (began.elapsed(), local::one(&self.dir, sql)?);
+        let (replayed, answer) = (began.elapsed(), work(&self.dir)?);
         pg_ctl(&data, &["stop", "-m", "immediate"])?;
         std::fs::remove_dir_all(&data)?;
         Ok((copied, replayed, answer))

@@ -129,3 +129,73 @@ impl Blank {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::effect::FILE_TRUNCATE;
+    use crate::event::FILE_CREATE;
+    use crate::sample::{SEGMENT, Sample};
+
+    const KEPT: u32 = 20_000;
+    const UNWANTED: u32 = 20_001;
+    const INSERT: (u8, u8) = (10, 0);
+
+    fn file(number: u32) -> Vec<u8> {
+        [1663, 5, number].into_iter().flat_map(u32::to_ne_bytes).collect()
+    }
+
+    fn page(id: u8, number: u32) -> Vec<u8> {
+        [&[id, 0, 0, 0][..], &file(number), &[0; 4]].concat()
+    }
+
+    fn read(bytes: &[u8]) -> Vec<Record> {
+        let mut records = Vec::new();
+        let read = Reader::with_footprints(Lsn(SEGMENT), SEGMENT).push(bytes, &mut |record| {
+            records.push(record);
+            ControlFlow::Continue(())
+        });
+        assert_eq!(read, Ok(ControlFlow::Continue(())));
+        records
+    }
+
+    fn planned(wal: &Sample) -> LeftOut {
+        let mut left_out = LeftOut::new([Relation(1663, 5, UNWANTED)].into());
+        let _ = read(wal.bytes()).iter().try_for_each(|record| left_out.see(record, SEGMENT));
+        left_out
+    }
+
+    #[test]
+    fn only_the_records_of_unwanted_files_lose_their_effect_and_no_position_changes() {
+        let mut wal = Sample::new();
+        // The records cross pages, and both kinds cross the end of a segment.
+        for (round, number) in (0..).zip([KEPT, UNWANTED].repeat(3)) {
+            wal.record(FILE_CREATE, 7, &[], &[file(number), vec![0; 4]].concat());
+            wal.record(INSERT, 8, &page(0, number), &vec![1; 600_000 + round]);
+            wal.record(FILE_TRUNCATE, 9, &[], &[vec![0; 4], file(number), vec![7; 4]].concat());
+        }
+        let (left_out, mut bytes) = (planned(&wal), wal.bytes().to_vec());
+        assert!(!left_out.crossing.is_empty());
+        for (number, segment) in (1..).zip(bytes.chunks_mut(SEGMENT as usize)) {
+            left_out.blank(segment, Lsn(number * SEGMENT), SEGMENT);
+        }
+        let (before, after) = (read(wal.bytes()), read(&bytes));
+        assert_eq!((before.len(), after.len()), (18, 18));
+        for (number, (old, new)) in before.iter().zip(&after).enumerate() {
+            assert_eq!((old.at, old.end, old.xid), (new.at, new.end, new.xid));
+            let files = &new.footprint.as_ref().unwrap().files;
+            let expected: &[_] = if number / 3 % 2 == 0 { &[Relation(1663, 5, KEPT)] } else { &[] };
+            assert_eq!(files, expected, "record {number}");
+        }
+    }
+
+    #[test]
+    fn a_record_that_may_need_both_kinds_of_files_restores_everything() {
+        let both = [page(0, KEPT), page(1, UNWANTED)].concat();
+        for (kind, pages) in [(INSERT, both), ((200, 0), Vec::new())] {
+            let mut wal = Sample::new();
+            wal.record(kind, 7, &pages, &[0; 8]);
+            assert_eq!(planned(&wal), LeftOut::default(), "{kind:?}");
+        }
+    }
+}

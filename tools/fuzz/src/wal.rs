@@ -6,10 +6,12 @@
 
 use std::ops::ControlFlow;
 
-use quorate_core::TimelineId;
+use quorate_core::{Lsn, TimelineId};
 use quorate_wal::sample::{SEGMENT, Sample};
 use quorate_wal::tail::{self, Frame};
-use quorate_wal::{Boundary, CommitScanner, Event, Goal, Reader, Search, Time};
+use quorate_wal::{
+    Boundary, Changes, CommitScanner, Event, Goal, LeftOut, Reader, Record, Search, Time,
+};
 
 use crate::knob;
 
@@ -42,6 +44,7 @@ pub fn check(mut data: &[u8]) {
     check_commits(&wal, &raw, portion);
     check_early(&wal, &raw, portion);
     check_effects(&wal);
+    check_blanking(&wal);
     let goal = match choice % 4 {
         0 => Goal::Time(Time(946_684_800_000_000 + i64::from(choice))),
         1 => Goal::Transaction(u32::from(choice / 4)),
@@ -70,6 +73,32 @@ fn check_effects(wal: &Sample) {
     assert!(reader.push(wal.bytes(), &mut |_| ControlFlow::Continue(())).is_ok());
     quorate_wal::patch::Bookmarks::parse(&wal.bytes()[8000..]);
     quorate_wal::ControlFile::parse(&wal.bytes()[8000..]);
+}
+
+/// Any record has a footprint, and blanking the records of its files moves no record.
+fn check_blanking(wal: &Sample) {
+    let read = |bytes: &[u8]| {
+        let mut records = Vec::new();
+        let read = Reader::with_footprints(wal.begin(), SEGMENT).push(bytes, &mut |record| {
+            records.push(record);
+            ControlFlow::Continue(())
+        });
+        assert!(read.is_ok());
+        records
+    };
+    let (before, mut changes, mut bytes) =
+        (read(wal.bytes()), Changes::default(), wal.bytes().to_vec());
+    let files = before.iter().filter_map(|record| record.footprint.as_ref()?.files.first());
+    let mut left_out = LeftOut::new(files.copied().collect());
+    for record in &before {
+        let _ = left_out.see(record, SEGMENT);
+        changes.see(record.clone());
+    }
+    for (number, segment) in (0..).zip(bytes.chunks_mut(SEGMENT as usize)) {
+        left_out.blank(segment, Lsn(wal.begin().0 + number * SEGMENT), SEGMENT);
+    }
+    let place = |record: &Record| (record.at, record.end, record.xid);
+    assert!(read(&bytes).iter().map(place).eq(before.iter().map(place)));
 }
 
 /// The readers of early WAL and of tails survive any bytes, and stop at the ends of records and frames.

@@ -15,7 +15,7 @@ use quorate_core::state::Event;
 use tokio::process::{Child, Command};
 use workload::Workload;
 
-use super::{DemoArgs, Global, api_client, operate, show};
+use super::{Global, api_client, operate, show};
 
 mod mistake;
 mod regions;
@@ -35,6 +35,31 @@ const LOOK: Duration = Duration::from_millis(50);
 /// Distance from the first port to those of quorum tables. Scripts reserve ten ports for a demo, and
 /// use the last one themselves.
 const TABLES_FROM: usize = 10;
+
+/// `quorate demo`.
+#[derive(Debug, Clone, clap::Args)]
+pub struct DemoArgs {
+    /// First of nine consecutive ports on 127.0.0.1. Quorum tables use PORT + 10 to PORT + 12 if
+    /// these are free. With --regions, each region needs four ports.
+    #[arg(long, default_value_t = 7432)]
+    pub port: u16,
+    /// End the demo after this many seconds, and check that no acknowledged row is missing.
+    #[arg(long)]
+    pub seconds: Option<u64>,
+    /// Kill the writer's PostgreSQL once, to show a failover.
+    #[arg(long)]
+    pub hurt: bool,
+    /// Run an UPDATE without WHERE, find it, and undo it.
+    #[arg(long)]
+    pub mistake: bool,
+    /// Show this many regions instead (2 to 4): they all write during a network partition, and then
+    /// converge.
+    #[arg(long, value_parser = clap::value_parser!(u8).range(2..=4), conflicts_with_all = ["seconds", "hurt", "mistake"])]
+    pub regions: Option<u8>,
+    /// Directory of PostgreSQL's programs.
+    #[arg(long)]
+    pub postgres_bin: Option<PathBuf>,
+}
 
 struct Demo {
     program: PathBuf,

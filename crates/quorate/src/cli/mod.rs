@@ -162,7 +162,7 @@ impl Global {
 pub enum Command {
     /// Run a three-node cluster with a workload on this host, until Ctrl-C. The data is temporary,
     /// unless --dir keeps it for the next demo.
-    Demo(DemoArgs),
+    Demo(demo::DemoArgs),
     /// Create a new cluster with this host as its first node. Its database is empty, or comes from a
     /// running PostgreSQL or an archive. With --follow, it stays a standby of its source.
     Init(Box<InitArgs>),
@@ -528,31 +528,6 @@ pub enum MetricsWord {
     Rules,
     /// A dashboard for Grafana.
     Dashboard,
-}
-
-/// `quorate demo`.
-#[derive(Debug, Clone, Args)]
-pub struct DemoArgs {
-    /// First of nine consecutive ports on 127.0.0.1. Quorum tables use PORT + 10 to PORT + 12 if
-    /// these are free. With --regions, each region needs four ports.
-    #[arg(long, default_value_t = 7432)]
-    pub port: u16,
-    /// End the demo after this many seconds, and check that no acknowledged row is missing.
-    #[arg(long)]
-    pub seconds: Option<u64>,
-    /// Kill the writer's PostgreSQL once, to show a failover.
-    #[arg(long)]
-    pub hurt: bool,
-    /// Run an UPDATE without WHERE, find it, and undo it.
-    #[arg(long)]
-    pub mistake: bool,
-    /// Show this many regions instead (2 to 4): they all write during a network partition, and then
-    /// converge.
-    #[arg(long, value_parser = clap::value_parser!(u8).range(2..=4), conflicts_with_all = ["seconds", "hurt", "mistake"])]
-    pub regions: Option<u8>,
-    /// Directory of PostgreSQL's programs.
-    #[arg(long)]
-    pub postgres_bin: Option<PathBuf>,
 }
 
 /// The first argument of `quorate drill`.

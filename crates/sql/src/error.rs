@@ -42,11 +42,6 @@ impl Error {
         Self::Connection { server, why: cause.unwrap_or_else(|| error.to_string()) }
     }
 
-    /// Whether PostgreSQL has ended the statement to resolve a deadlock.
-    pub fn is_deadlock(&self) -> bool {
-        matches!(self, Self::Sql { code, .. } if *code == SqlState::T_R_DEADLOCK_DETECTED)
-    }
-
     /// Whether an application holds a lock that the statement needs.
     pub fn is_busy(&self) -> bool {
         let busy = [SqlState::LOCK_NOT_AVAILABLE, SqlState::T_R_DEADLOCK_DETECTED];

@@ -11,7 +11,9 @@ use std::path::Path;
 use quorate_sql::{OwnerSession, Session};
 
 use crate::foreign_keys::{self, ForeignKey};
-use crate::limits::{ATTEMPTS_MAX, BLOCKED_MAX, CHUNK_BYTES};
+use crate::limits::{
+    ATTEMPTS_MAX, BLOCKED_MAX, CHUNK_BYTES, LOCK_PAUSE, LOCK_WAIT, LOCKED_ATTEMPTS_MAX,
+};
 use crate::report::{self, TableReport};
 use crate::reverse::{self, changes};
 use crate::table::{Table, join};
@@ -68,19 +70,18 @@ impl<'a> Undo<'a> {
     }
 
     /// Reverses all changes that meet no conflict, in a transaction that stays open. Call [`Self::commit`]
-    /// or [`Self::roll_back`] next.
+    /// or [`Self::roll_back`] next. `waits` is called each time that another transaction is in the way.
     ///
     /// # Errors
     /// Any [`Error`]. The session is then of no more use.
-    pub async fn attempt(&self) -> Result<Vec<TableReport>, Error> {
+    pub async fn attempt(&self, waits: &dyn Fn()) -> Result<Vec<TableReport>, Error> {
         let mut blocked = Blocked::new();
         for _ in 0..ATTEMPTS_MAX {
-            match Box::pin(self.reverse(&blocked)).await {
-                Ok(more) if more.is_empty() => return self.reports().await,
-                Ok(more) => blocked.extend(more),
-                Err(Error::Sql(error)) if error.is_deadlock() => {}
-                Err(error) => return Err(error),
+            let more = Box::pin(self.reverse_between_locks(&blocked, waits)).await?;
+            if more.is_empty() {
+                return self.reports().await;
             }
+            blocked.extend(more);
             self.roll_back().await?;
             if blocked.iter().map(|(.., numbers)| numbers.len()).sum::<usize>() > BLOCKED_MAX {
                 return Err(Error::refused(format!(
@@ -88,9 +89,7 @@ impl<'a> Undo<'a> {
                 )));
             }
         }
-        Err(Error::refused(format!(
-            "{ATTEMPTS_MAX} attempts have met deadlocks or broken foreign keys"
-        )))
+        Err(Error::refused(format!("{ATTEMPTS_MAX} attempts have broken foreign keys")))
     }
 
     /// Gives the attempt up.
@@ -119,9 +118,27 @@ impl<'a> Undo<'a> {
         Ok(self.db.batch("COMMIT").await?)
     }
 
+    async fn reverse_between_locks(
+        &self,
+        blocked: &Blocked,
+        waits: &dyn Fn(),
+    ) -> Result<Blocked, Error> {
+        for _ in 0..LOCKED_ATTEMPTS_MAX {
+            match Box::pin(self.reverse(blocked)).await {
+                Err(Error::Sql(error)) if error.is_busy() => self.roll_back().await?,
+                result => return result,
+            }
+            waits();
+            tokio::time::sleep(LOCK_PAUSE).await;
+        }
+        Err(Error::Locked)
+    }
+
     /// Returns further changes that must be skipped.
     async fn reverse(&self, blocked: &Blocked) -> Result<Blocked, Error> {
-        self.db.batch("BEGIN").await?;
+        self.db
+            .batch(&format!("BEGIN; SET LOCAL lock_timeout = {}", LOCK_WAIT.as_millis()))
+            .await?;
         for (index, reason, numbers) in blocked {
             let table = changes(&self.tables[*index].0);
             let numbers = format!("{{{}}}", join(numbers.iter().map(i64::to_string), ","));

@@ -47,6 +47,13 @@ const DEPENDENTS: &str = "
         AND NOT (classid = 'pg_class'::regclass AND objid IN (TABLE own))
     ORDER BY 1";
 
+/// For the partition `$1`: its partitioned table, and the statements that detach and attach it.
+const PARTITION: &str = "
+    SELECT ARRAY[inhparent::regclass::text,
+        format('ALTER TABLE %s DETACH PARTITION %s', inhparent::regclass, oid::regclass),
+        format('ALTER TABLE %s ATTACH PARTITION %s %s', inhparent::regclass, oid::regclass, pg_get_expr(relpartbound, oid))]
+    FROM pg_class JOIN pg_inherits ON inhrelid = oid WHERE oid = $1::regclass AND relispartition";
+
 /// Extensions whose tables have their rows elsewhere than in their own files.
 const ELSEWHERE: &str = "
     SELECT format('the extension %s keeps rows outside of their tables', extname) FROM pg_extension
@@ -207,9 +214,18 @@ impl Sides<'_> {
             format!("--table={}.{}", escape_identifier(&it.schema), escape_identifier(&it.name))
         };
         let published = grants::publications(self.past, &all).await?;
+        // A partition is attached last. Otherwise it would get its indexes from the live partitioned
+        // table, and from the dump again.
+        let partition: Vec<[String; 3]> = self.past.list(PARTITION, &[&all[0]]).await?;
+        for [_, detach, _] in &partition {
+            self.past.batch(detach).await?;
+        }
         let delivered = self
             .by_dump(&Vec::from_iter(tables.iter().map(quoted)), (&all, ""), true, &published)
             .await?;
+        for [parent, _, attach] in &partition {
+            self.live.also_as_owner_of(parent).await?.write(attach, "").await?;
+        }
         Ok(Delivered { object: format!("table {}", all[0]), ..delivered })
     }
 

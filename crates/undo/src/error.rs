@@ -9,6 +9,11 @@ pub enum Error {
     /// The result would not be exact, for these reasons.
     #[error("{}", .0.join("; "))]
     Refused(Vec<String>),
+    /// An application does not release a row or a table that an undo must change.
+    #[error(
+        "another transaction keeps one of those rows locked: find it with `quorate clients`, and try again when it has ended"
+    )]
+    Locked,
     /// A server has rejected a statement, or cannot be reached.
     #[error(transparent)]
     Sql(#[from] quorate_sql::Error),

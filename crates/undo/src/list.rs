@@ -142,13 +142,11 @@ impl List {
                 change.deleted += rows.deleted;
             }
         }
-        let known = changed
-            .dropped
-            .iter()
-            .chain(&changed.created)
-            .filter_map(|file| *self.files.get(file)?);
-        let mut known: BTreeSet<Id> = known.filter(|id| changed.locked.contains(id)).collect();
         let is_unknown = changed.dropped.iter().any(|file| !self.files.contains_key(file));
+        // A new file may be that of a new table, unless an unknown one has gone for it.
+        let files = changed.dropped.iter().chain(changed.created.iter().filter(|_| is_unknown));
+        let known = files.filter_map(|file| *self.files.get(file)?);
+        let mut known: BTreeSet<Id> = known.filter(|id| changed.locked.contains(id)).collect();
         // A file that was made after the last backup, and is gone now, shows its table only by the lock.
         if is_unknown && known.is_empty() {
             let fits = |id: &&Id| !self.live.contains(id) || !changed.created.is_empty();
@@ -169,15 +167,29 @@ impl List {
         all
     }
 
+    /// The tables that outlive a transaction's drops: they exist now, or it has left them a partition.
+    fn remaining(&self, changes: &BTreeMap<Option<Id>, TableChange>) -> BTreeSet<Id> {
+        if !changes.values().any(|change| change.is_dropped) {
+            return BTreeSet::new();
+        }
+        let left = self
+            .tables
+            .iter()
+            .filter(|(id, it)| it.file.is_some() && !changes.contains_key(&Some(**id)));
+        let parents = left.filter_map(|(_, it)| Some((it.database_oid, *it.parents.first()?)));
+        parents.chain(self.live.iter().copied()).collect()
+    }
+
     fn named(&self, changes: BTreeMap<Option<Id>, TableChange>) -> Vec<TableChange> {
         let mut all: BTreeMap<_, TableChange> = BTreeMap::new();
+        let remaining = self.remaining(&changes);
         for (id, change) in changes {
             let mut table = id.and_then(|id| self.tables.get(&id));
-            // Only a partitioned table has no file. A dropped partition keeps its own name.
+            // Only a partitioned table has no file. A partition that was dropped alone keeps its name.
             while let Some(parent) =
                 table.and_then(|it| self.tables.get(&(it.database_oid, *it.parents.first()?)))
                 && parent.file.is_none()
-                && !change.is_dropped
+                && !(change.is_dropped && remaining.contains(&(parent.database_oid, parent.oid)))
                 && !change.is_truncated
             {
                 table = Some(parent);
@@ -209,7 +221,7 @@ impl Line {
         let mut all =
             Vec::from_iter(self.tables.iter().take(TABLES_SHOWN_MAX).map(TableChange::words));
         let more = self.tables.len() - all.len();
-        all.extend((more > 0).then(|| format!("{more} more")));
+        all.extend((more > 0).then(|| format!("{more} more, which --json shows")));
         all.join("; ")
     }
 }

@@ -22,10 +22,8 @@ use super::restore::partial::{self, Scratch};
 use super::restore::source::{Destination, Source, say};
 use super::{Global, moment, operate};
 
+mod saved;
 mod search;
-
-/// The directory in the node's own with the rows of each undo.
-const SAVED: &str = "undone";
 
 /// The options of `quorate undo`.
 #[derive(Debug, clap::Args)]
@@ -51,6 +49,10 @@ pub struct UndoArgs {
     /// Undo the other rows if later writes conflict with some. Default: a conflict aborts the undo.
     #[arg(long, conflicts_with = "list")]
     skip_conflicts: bool,
+    /// Undo a transaction that this host has undone before. That also reverses a later write which
+    /// repeated the mistake's change.
+    #[arg(long, conflicts_with = "list")]
+    again: bool,
     /// Only show the changes and the conflicts.
     #[arg(long, conflicts_with_all = ["list", "yes"])]
     dry_run: bool,
@@ -95,6 +97,9 @@ pub(crate) async fn undo(global: &Global, args: UndoArgs) -> Result<()> {
     let refuse = |error| refusal(error, first.id);
     let obstacles: Vec<_> = commits.iter().filter_map(Difference::obstacle).collect();
     ensure!(obstacles.is_empty(), refuse(quorate_undo::Error::Refused(obstacles)));
+    if !args.again {
+        saved::check_new(global, &commits)?;
+    }
     let mut source = Source::before(global, opened, last.after.end, backup).await?;
     let scratch =
         Scratch::claim(&live.options, args.scratch.as_deref(), &source.plan.backup, None).await?;
@@ -199,10 +204,12 @@ async fn apply(
     commits: &[Committed],
 ) -> Result<()> {
     let refuse = |error| refusal(error, commits[0].id);
+    let waits =
+        || eprintln!("note: another transaction has locked one of those rows: trying again");
     for Committed { id, time, .. } in commits {
         say(global, &format!("transaction {id} committed at {time}"));
     }
-    let mut reports = undo.attempt().await.map_err(refuse)?;
+    let mut reports = undo.attempt(&waits).await.map_err(refuse)?;
     say(global, &picture(&reports));
     let result = |reports: &[TableReport], undone: Option<(u64, &Path)>| {
         let (ids, (id, saved)) = (Vec::from_iter(commits.iter().map(|it| it.id)), undone.unzip());
@@ -214,8 +221,10 @@ async fn apply(
     let is_stopped = |reports: &[TableReport]| conflicts(reports) > 0 && !args.skip_conflicts;
     if !args.yes && !args.dry_run && !is_stopped(&reports) {
         operate::confirm("Apply these changes?", false)?;
-        let shown =
-            conflicts(&std::mem::replace(&mut reports, undo.attempt().await.map_err(refuse)?));
+        let shown = conflicts(&std::mem::replace(
+            &mut reports,
+            undo.attempt(&waits).await.map_err(refuse)?,
+        ));
         if conflicts(&reports) != shown {
             say(global, &format!("the conflicts have changed meanwhile:\n{}", picture(&reports)));
         }
@@ -232,17 +241,12 @@ async fn apply(
         say(global, "nothing has changed, because of --dry-run");
         return Ok(());
     }
-    let dir = std::path::absolute(global.dir())?.join(SAVED);
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&dir)
-        .with_context(|| format!("cannot create {}", dir.display()))?;
-    let saved = dir.join(format!("{}-{}.jsonl", commits[0].id, quorate_agent::node::wall_millis()));
+    let saved = saved::new_file(global, &commits[0])?;
     let id = undo.save(&saved).await.map_err(refuse)?;
     undo.commit().await.with_context(|| {
         format!("`SELECT txid_status({id})` shows whether the undo has committed")
     })?;
+    saved::note_undone(global, commits, id);
     let rows = counted(reports.iter().map(|it| it.inserts + it.resets + it.deletes).sum());
     let text = format!(
         "transaction {id} has undone {rows}, and skipped {}. The old and new rows are in {}",

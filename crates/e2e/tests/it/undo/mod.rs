@@ -92,8 +92,35 @@ fn a_wrong_update_is_listed_and_undone_and_later_writes_stay() -> Result<()> {
             && lines.iter().any(|it| it["before"] == deleted && it["after"].is_null())
     );
 
+    let again = ["undo", &id, "--yes", "--skip-conflicts"];
+    cluster.refuses("n1", &again, &[&format!("has already undone transaction {id}")])?;
     cluster.command("n1", &["undo", &done["undone_by"].to_string(), "--yes"])?;
     ensure!(rows(&cluster, "orders")? == wrong, "an undo can be undone");
+    Ok(())
+}
+
+#[test]
+#[ignore = "long, 1 min"]
+fn an_undo_that_meets_a_lock_releases_the_other_rows() -> Result<()> {
+    let cluster = backed_up(SHOP)?;
+    let id = transaction(&cluster, "UPDATE orders SET total = 0")?;
+    let mut holder = session(&cluster, "n1")?;
+    holder.simple("BEGIN; SELECT FROM orders WHERE id = 500 FOR UPDATE")?.ok()?;
+    std::thread::scope(|scope| {
+        let undo = scope.spawn(|| {
+            cluster.refuses("n1", &["undo", &id, "--yes"], &["keeps one of those rows locked"])
+        });
+        while !undo.is_finished() {
+            sql(
+                &cluster,
+                "SET lock_timeout = '10s'; UPDATE orders SET customer = 1 WHERE id IN (1, 1000)",
+            )?;
+            std::thread::sleep(limits::POLL);
+        }
+        undo.join().ok().context("the undo's thread has panicked")?.map(drop)
+    })?;
+    holder.simple("COMMIT")?.ok()?;
+    ensure!(skipped(&cluster, &[&id])? == json!({}));
     Ok(())
 }
 

@@ -106,3 +106,31 @@ fn a_schema_and_a_database_come_back_without_ties_to_the_live_ones() -> Result<(
     let beside = ["restore", "--to", &id, "--table", "orders", "--as", "o"];
     cluster.refuses("n1", &beside, &["publication everything would send these rows"])
 }
+
+#[test]
+#[ignore = "long, 1 min"]
+fn a_dropped_partition_returns_to_its_table_and_the_list_names_what_was_dropped() -> Result<()> {
+    let cluster = backed_up(&format!(
+        "{SHOP}; SET ROLE app;
+         CREATE TABLE visits (id int PRIMARY KEY, customer int REFERENCES customers) PARTITION BY RANGE (id);
+         CREATE INDEX ON visits (customer);
+         CREATE TABLE early PARTITION OF visits FOR VALUES FROM (1) TO (50);
+         CREATE TABLE late PARTITION OF visits DEFAULT;
+         INSERT INTO visits SELECT id, id FROM customers; RESET ROLE"
+    ))?;
+    sql(
+        &cluster,
+        "CREATE TABLE logs (id int) PARTITION BY LIST (id); CREATE TABLE log PARTITION OF logs DEFAULT",
+    )?;
+    cluster.command_until_done("n1", &["backup"])?;
+    sql(&cluster, "DROP TABLE logs")?;
+    let indexes = "SELECT string_agg(relname || relispartition, ' ' ORDER BY relname) FROM pg_class WHERE relname LIKE 'early%'";
+    let before = (rows(&cluster, "visits")?, sql(&cluster, indexes)?);
+    let id = transaction(&cluster, "DROP TABLE early")?;
+    cluster.command("n1", &["restore", "--to", &id, "--table", "early"])?;
+    ensure!((rows(&cluster, "visits")?, sql(&cluster, indexes)?) == before);
+    let listed = cluster.says("n1", &["undo", "--list"])?;
+    ensure!(listed.contains("public.early: dropped") && !listed.contains("truncated"), "{listed}");
+    ensure!(listed.contains("public.logs: dropped"), "{listed}");
+    Ok(())
+}

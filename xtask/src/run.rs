@@ -52,7 +52,8 @@ pub fn bench(args: &[String]) -> Result<()> {
 /// A benchmark whose peers are installed.
 pub struct Bench {
     args: Vec<String>,
-    patroni: Option<String>,
+    /// The paths of further programs, by their variables.
+    programs: Vec<(&'static str, String)>,
 }
 
 impl Bench {
@@ -76,27 +77,36 @@ impl Bench {
         if is(&["stack"]) || has("--cases") {
             install_missing("iptables")?;
         }
-        if is(&["backup", "undo"]) {
+        if is(&["backup", "undo", "bucket"]) {
             install_missing("pgbackrest")?;
         }
-        let patroni = has("--patroni").then(patroni).transpose()?;
+        let mut programs = Vec::new();
+        if has("--patroni") {
+            programs.push(("QUORATE_TEST_PATRONI", patroni()?));
+        }
         let mut more = Vec::new();
         if is(&["tables"]) {
             more.push(format!("--dynalite={}/node_modules/.bin/dynalite", dynamodb_programs()?));
+        }
+        if is(&["bucket"]) {
+            install_missing("openssl")?;
+            programs.push(("QUORATE_TEST_SEAWEEDFS", crate::setup::seaweedfs()?));
         }
         if is(&["continuity"]) {
             let requirements = root()?.join("crates/e2e/drivers/django/requirements.txt");
             let program = drivers::python(&requirements, &target()?.join("drivers/django"))?;
             more.push(format!("--python={}", program.display()));
         }
-        Ok(Self { args: [args, &more].concat(), patroni })
+        Ok(Self { args: [args, &more].concat(), programs })
     }
 
     /// The command that builds and runs it.
     pub fn command(&self) -> Command {
         let words: Vec<_> = BENCH.into_iter().chain(self.args.iter().map(String::as_str)).collect();
-        let patroni = self.patroni.as_deref().map(|program| ("QUORATE_TEST_PATRONI", program));
-        command(&words, patroni.as_slice())
+        command(
+            &words,
+            &Vec::from_iter(self.programs.iter().map(|(name, path)| (*name, path.as_str()))),
+        )
     }
 }
 
@@ -120,5 +130,8 @@ pub fn attack(args: &[String]) -> Result<()> {
         words.extend(["--keep", &keep]);
     }
     words.extend(args.iter().map(String::as_str));
-    run(&words, &[("QUORATE_BIN", &program)])
+    let bucket =
+        args.iter().any(|arg| arg == "--with-bucket").then(crate::setup::seaweedfs).transpose()?;
+    let bucket = bucket.as_deref().map(|program| ("QUORATE_TEST_SEAWEEDFS", program));
+    run(&words, &Vec::from_iter(bucket.into_iter().chain([("QUORATE_BIN", program.as_str())])))
 }

@@ -17,6 +17,8 @@ endpoints! {
     Tag { name: "backups", about: "The archive, and what you can restore from it." };
     /// The archive, its backups, and which moments you can restore.
     Backups: Get "/api/backups", () => BackupsReport;
+    /// The same for the second archive.
+    SecondBackups: Get "/api/backups/second", () => BackupsReport;
     /// Take a backup now.
     ///
     /// Returns when the backup has begun: `/api/backups/progress` reports its progress.
@@ -102,6 +104,9 @@ pub struct ExpireRequest {
     /// List the removals, and remove nothing.
     #[serde(default)]
     pub dry_run: bool,
+    /// Apply to the second archive, and not to the first.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub second: bool,
 }
 
 /// A request to continue with restored data.
@@ -160,6 +165,9 @@ pub struct ArchiveProbeRequest {
     /// Remove the test file instead.
     #[serde(default)]
     pub end: bool,
+    /// Use the credentials of the second archive.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub second: bool,
 }
 
 /// The archive and its backups, for people.
@@ -202,6 +210,13 @@ pub struct BackupLine {
     /// Why an operator keeps the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<Kept>,
+    /// The reasons why retention keeps the backup. None: it has expired, or this host cannot decrypt the
+    /// archive's cluster document.
+    #[serde(default)]
+    pub kept_for: Vec<String>,
+    /// Whether the backup stays without the WAL after its end.
+    #[serde(default)]
+    pub is_alone: bool,
 }
 
 /// A backup that a node takes, or took last.
@@ -261,6 +276,19 @@ pub struct Expired {
     pub removed: Vec<Removed>,
     /// Why nothing may be removed now.
     pub held: Option<Because>,
+    /// The backups that stay, newest first.
+    #[serde(default)]
+    pub staying: Vec<Staying>,
+}
+
+/// A backup that retention keeps.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupStaying")]
+pub struct Staying {
+    /// The backup.
+    pub backup: BackupId,
+    /// The reasons.
+    pub kept_for: Vec<String>,
 }
 
 /// A backup or a stretch of WAL that no restore needs.

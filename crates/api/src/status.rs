@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_core::alert::{Alert, Silence};
 use quorate_core::authority::{Authority, Phase};
-use quorate_core::backup::Standing;
+use quorate_core::backup::{ArchiveId, Standing};
 use quorate_core::candidates::Candidate;
 use quorate_core::claim::Claim;
 use quorate_core::contract::Contract;
@@ -79,6 +79,9 @@ pub struct ClusterStatus {
     /// The restorable time range. `None`: the cluster has no archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backups: Option<Standing>,
+    /// The same for the second archive, if the cluster has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub second_archive: Option<Standing>,
     /// When the nodes last compared their pages, and their repairs.
     #[serde(default, skip_serializing_if = "Scrubs::is_unused")]
     pub scrubs: Scrubs,
@@ -93,6 +96,14 @@ pub struct ClusterStatus {
 }
 
 impl ClusterStatus {
+    /// The state of one archive's backups; `None` if the cluster does not have it.
+    pub fn archive(&self, id: ArchiveId) -> Option<&Standing> {
+        match id {
+            ArchiveId::First => self.backups.as_ref(),
+            ArchiveId::Second => self.second_archive.as_ref(),
+        }
+    }
+
     /// The cluster's name and ID, for people.
     pub fn cluster(&self) -> String {
         human_readable::cluster(self.cluster_name.as_deref(), &self.cluster_id)

@@ -8,11 +8,25 @@ use std::io::{ErrorKind, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use quorate_core::backup::ArchiveId;
+
 use crate::StoreError;
 use crate::limits::ENV_FILE_MAX;
 
 /// The name of the file with a node's credentials, in the node's directory.
 pub const ENV_FILE: &str = "archive.env";
+
+/// The name of the file with other credentials for the second archive. For a provider that it does not
+/// mention, [`ENV_FILE`] applies.
+const SECOND_ENV_FILE: &str = "second-archive.env";
+
+/// The name of the file with the credentials for an archive.
+pub fn env_file(id: ArchiveId) -> &'static str {
+    match id {
+        ArchiveId::First => ENV_FILE,
+        ArchiveId::Second => SECOND_ENV_FILE,
+    }
+}
 
 /// The beginnings of all names that concern an archive.
 const FAMILIES: [&str; 4] = ["AWS_", "AZURE_", "GOOGLE_", "QUORATE_ARCHIVE_"];
@@ -20,7 +34,7 @@ const FAMILIES: [&str; 4] = ["AWS_", "AZURE_", "GOOGLE_", "QUORATE_ARCHIVE_"];
 /// How this host uses an archive. Files are read when they are needed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Access {
-    /// The host's [`ENV_FILE`], which need not exist.
+    /// The host's [`ENV_FILE`] or `second-archive.env`, which need not exist.
     pub env_file: Option<PathBuf>,
     /// The file with secret age keys; `None`: the one that `QUORATE_ARCHIVE_KEY_FILE` names.
     pub key_file: Option<PathBuf>,
@@ -34,7 +48,11 @@ pub(crate) type Variables = BTreeMap<String, String>;
 impl Access {
     /// Reads the file and the process's environment.
     pub(crate) fn variables(&self) -> Result<Variables, StoreError> {
-        let file = self.env_file.as_deref().map(read).transpose()?.unwrap_or_default();
+        let mut file = self.env_file.as_deref().map(read).transpose()?.unwrap_or_default();
+        if let Some(second) = self.env_file.as_ref().filter(|path| path.ends_with(SECOND_ENV_FILE))
+        {
+            file = merge(file, read(&second.with_file_name(ENV_FILE))?.into_iter());
+        }
         let process = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
         Ok(merge(file, process))

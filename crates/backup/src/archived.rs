@@ -5,6 +5,7 @@ use quorate_core::backup::{Object, Segment};
 
 use crate::codec::Unpacker;
 use crate::limits::CHUNK;
+use crate::pair::with_fallback;
 use crate::pg_wal::address;
 use crate::{Error, Store, StoreError};
 
@@ -25,9 +26,11 @@ pub(crate) fn begin(object: &Object, segment_bytes: u64) -> Lsn {
 /// Reads the objects of a segment that were listed some time ago. If the pieces have been removed
 /// since, reads the whole segment that replaced them.
 pub(crate) fn read_listed<T>(
+    store: &dyn Store,
     objects: &[Object],
     mut read: impl FnMut(&[Object]) -> Result<T, Error>,
 ) -> Result<T, Error> {
+    let mut read = |objects: &[Object]| with_fallback(store, || read(objects));
     match (read(objects), objects.first()) {
         (Err(Error::Store(StoreError::NotFound { .. })), Some(Object::Piece { segment, .. })) => {
             read(&[Object::Whole(*segment)])

@@ -14,7 +14,6 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Instant;
 
 use quorate_core::backup::{ArchiveRecord, Gap, Lineage, Object, Segment, Wal, missing_at_tip};
 use quorate_core::limits::SEGMENTS_AT_ONCE;
@@ -24,12 +23,12 @@ use crate::archived::{self, segment_of};
 use crate::codec::Packer;
 use crate::folder::timeline_of;
 use crate::limits::{
-    ADVANCE_BYTES, PIECES_MAX, PIECES_REMOVED_MAX, PIECES_STAY, SEAL_BYTES_MAX, SENDING_BYTES_MAX,
-    SENDING_SEGMENTS_MIN,
+    ADVANCE_BYTES, PIECES_MAX, SEAL_BYTES_MAX, SENDING_BYTES_MAX, SENDING_SEGMENTS_MIN,
 };
 use crate::listing::{folder_objects, json, to_json};
 use crate::pg_wal::{PgWal, SegmentFile};
-use crate::{Error, Store, StoreError, readme, tip};
+use crate::pieces::Replaced;
+use crate::{Error, SharedWal, Store, StoreError, readme, tip};
 
 /// Stores the WAL of one writer on one timeline.
 #[derive(Debug)]
@@ -44,8 +43,9 @@ pub struct Archiver {
     offset: u64,
     /// The pieces of `next`.
     pieces: Vec<Object>,
-    /// Pieces of segments that are stored whole, and since when.
-    replaced: VecDeque<(Instant, Vec<Object>)>,
+    replaced: Replaced,
+    /// See [`Self::share`].
+    shared: Option<Arc<SharedWal>>,
     /// A gap that no call has returned yet.
     gap: Option<Gap>,
     /// See [`Self::allow_parallel`].
@@ -93,7 +93,8 @@ impl Archiver {
             stored: Lsn(0),
             offset: 0,
             pieces: Vec::new(),
-            replaced: VecDeque::new(),
+            replaced: Replaced::default(),
+            shared: None,
             gap: None,
         };
         if !this.resume()? {
@@ -107,6 +108,11 @@ impl Archiver {
     /// leaves, which version 0.2.0 is not.
     pub fn allow_parallel(&mut self, is_parallel: bool) {
         self.is_parallel = is_parallel;
+    }
+
+    /// Shares the work of reading and compressing with the archiver of another archive.
+    pub fn share(&mut self, shared: Option<Arc<SharedWal>>) {
+        self.shared = shared;
     }
 
     /// The end of the stored WAL.
@@ -141,7 +147,7 @@ impl Archiver {
     /// # Errors
     /// [`StoreError::Conflict`] when another server writes the same timeline, [`Error::NoWal`].
     pub fn advance(&mut self, end: Lsn) -> Result<Progress, Error> {
-        self.remove_replaced();
+        self.replaced.remove(&self.store, self.wal.segment_bytes);
         let mut left = ADVANCE_BYTES;
         while self.stored < end && left > 0 {
             let size = self.wal.segment_bytes;
@@ -244,23 +250,34 @@ impl Archiver {
         (from, to): (u64, u64),
     ) -> Result<bool, Error> {
         let Some(file) = self.wal.open(segment)? else { return Ok(false) };
-        let mut packer = Packer::new(&*self.store, &object.name(self.wal.segment_bytes))?;
-        if !file.read((from, to), |bytes| packer.write(bytes))? {
-            return Ok(false);
-        }
-        match packer.finish() {
+        let name = object.name(self.wal.segment_bytes);
+        let stored = match self.shared.as_ref().filter(|_| SharedWal::takes(to - from)) {
+            Some(shared) => {
+                let Some(bytes) = shared.compressed(object, &file, (from, to))? else {
+                    return Ok(false);
+                };
+                self.store.create(&name, &bytes).map_err(Error::from)
+            }
+            None => {
+                let mut packer = Packer::new(&*self.store, &name)?;
+                if !file.read((from, to), |bytes| packer.write(bytes))? {
+                    return Ok(false);
+                }
+                packer.finish().map(drop)
+            }
+        };
+        match stored {
             // Another release may have compressed the same WAL to other bytes.
             Err(Error::Store(StoreError::Conflict { .. }))
                 if self.is_same(object, &file, from)? => {}
-            finished => drop(finished?),
+            stored => stored?,
         }
         Ok(true)
     }
 
     /// Moves on after `next` was stored whole.
     fn complete(&mut self) {
-        let pieces = std::mem::take(&mut self.pieces);
-        self.replaced.push_back((Instant::now(), pieces));
+        self.replaced.add(std::mem::take(&mut self.pieces));
         self.go_on_at(Lsn((self.next.number + 1) * self.wal.segment_bytes));
     }
 
@@ -324,7 +341,7 @@ impl Archiver {
             let mut own = folders.iter().rev().filter(|name| name.starts_with(&prefix));
             while let Some(folder) = own.next() {
                 let mut objects = folder_objects(&*self.store, folder, size)?;
-                self.note_replaced(&objects);
+                self.replaced.find(&objects);
                 // WAL that a lost writer stored after the fork does not count.
                 let counts = |s: &Segment| s.timeline == timeline && s.begin(size) < end;
                 let newest = objects.iter().filter_map(segment_of).filter(counts).max();
@@ -356,46 +373,13 @@ impl Archiver {
         }
         Ok(false)
     }
-
-    /// Pieces that an earlier writer had no time to remove.
-    fn note_replaced(&mut self, objects: &[Object]) {
-        let whole: BTreeSet<Segment> = objects
-            .iter()
-            .filter_map(|o| matches!(o, Object::Whole(_)).then(|| segment_of(o))?)
-            .collect();
-        let is_replaced =
-            |o: &&Object| matches!(o, Object::Piece { segment, .. } if whole.contains(segment));
-        let pieces = objects.iter().filter(is_replaced).cloned().collect();
-        self.replaced.push_back((Instant::now(), pieces));
-    }
-
-    /// Removes pieces that no reader can need any more. A failed removal is repeated in the next
-    /// call.
-    fn remove_replaced(&mut self) {
-        let mut allowed = 0..PIECES_REMOVED_MAX;
-        while let Some((since, pieces)) = self.replaced.front_mut() {
-            if since.elapsed() < PIECES_STAY {
-                return;
-            }
-            while let Some(piece) = pieces.last() {
-                let name = piece.name(self.wal.segment_bytes);
-                if allowed.next().is_none() || self.store.remove(&name).is_err() {
-                    return;
-                }
-                pieces.pop();
-            }
-            self.replaced.pop_front();
-        }
-    }
 }
 
 #[cfg(test)]
 impl Archiver {
-    /// Lets the time pass for which pieces stay.
+    /// Removes the replaced pieces now.
     pub(crate) fn expire_pieces(&mut self) {
-        for (since, _) in &mut self.replaced {
-            *since = since.checked_sub(PIECES_STAY).unwrap_or(*since);
-        }
+        self.replaced.expire(&self.store, self.wal.segment_bytes);
     }
 }
 

@@ -280,22 +280,21 @@ impl Store for Cloud {
     }
 
     fn remove(&self, name: &str) -> Result<(), StoreError> {
-        self.remove_all(&[name])
+        self.remove_one_of(&[name])
     }
 
     /// Looks first, because a versioned bucket adds a delete marker also for a name without an object.
-    fn remove_all(&self, names: &[&str]) -> Result<(), StoreError> {
-        let look = |name: &&str| {
-            self.start(name, |objects, path| async move { objects.head(&path).await })
-        };
-        let looks: Vec<_> = names.iter().map(look).collect();
-        for (name, look) in names.iter().zip(looks) {
+    fn remove_one_of(&self, names: &[&str]) -> Result<(), StoreError> {
+        for name in names {
+            let look = self.start(name, |objects, path| async move { objects.head(&path).await });
+            let look = look.and_then(|look| self.wait(look));
             // After another failure, the removal's answer has the better message.
-            if look.and_then(|look| self.wait(look)).is_err_and(|e| is(&e, Cause::Absent)) {
+            if look.as_ref().is_err_and(|e| is(e, Cause::Absent)) {
                 continue;
             }
             match self.call(name, |objects, path| async move { objects.delete(&path).await }) {
                 Err(e) if !is(&e, Cause::Absent) => return Err(self.failed("remove", name)(e)),
+                _ if look.is_ok() => break,
                 _ => {}
             }
         }

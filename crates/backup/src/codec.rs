@@ -1,6 +1,6 @@
 //! Compressed objects: zstd frames with checksums, which the program `zstd` reads as one file.
 //!
-//! PostgreSQL's files in a backup have many frames, so that a reader can begin in the middle. Other objects
+//! PostgreSQL's files in a backup have many [`frames`], so that a reader can begin in the middle. Other objects
 //! have one.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -9,32 +9,14 @@ use serde::{Deserialize, Serialize};
 use zstd::stream::raw::{Decoder, Operation};
 use zstd::stream::write;
 
-use crate::limits::{CHUNK, FRAME_BYTES, ZSTD_LEVEL};
+use crate::frames::{self, FrameReader};
+use crate::limits::{CHUNK, ZSTD_LEVEL};
 use crate::{Error, Store, StoreError, Upload};
 
-type Encoder = write::Encoder<'static, Counted>;
-
-/// An upload, and the bytes that it has got.
-struct Counted(Box<dyn Upload>, u64);
-
-impl Write for Counted {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.write(bytes).inspect(|written| self.1 += *written as u64)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
-    }
-}
-
-/// Compresses into a new object. Dropping it unfinished stores nothing.
+/// Compresses into a new object of one frame. Dropping it unfinished stores nothing.
 pub(crate) struct Packer {
-    /// `None` after a failure between two frames.
-    encoder: Option<Encoder>,
+    encoder: write::Encoder<'static, Box<dyn Upload>>,
     place: String,
-    /// The content of the present frame, and the most that one takes.
-    in_frame: u64,
-    frame_bytes: u64,
 }
 
 impl Packer {
@@ -45,55 +27,27 @@ impl Packer {
     /// For content of about this size.
     pub(crate) fn of(store: &dyn Store, name: &str, bytes: u64) -> Result<Self, Error> {
         let place = store.place(name);
-        let encoder = Some(
-            begin_frame(Counted(store.upload_of(name, bytes)?, 0)).map_err(unwritten(&place))?,
-        );
-        Ok(Self { encoder, place, in_frame: 0, frame_bytes: u64::MAX })
-    }
-
-    /// Writes many frames. Only for content that shows its own end, because an object that is cut
-    /// between two frames looks whole to zstd.
-    pub(crate) fn in_frames(self) -> Self {
-        Self { frame_bytes: FRAME_BYTES, ..self }
+        let encoder = encoder(store.upload_of(name, bytes)?).map_err(unwritten(&place))?;
+        Ok(Self { encoder, place })
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        let mut write = || {
-            if self.in_frame >= self.frame_bytes {
-                self.encoder = Some(begin_frame(self.end_frame()?)?);
-            }
-            self.in_frame += bytes.len() as u64;
-            self.encoder.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.write_all(bytes)
-        };
-        write().map_err(unwritten(&self.place))
+        self.encoder.write_all(bytes).map_err(unwritten(&self.place))
     }
 
     /// Makes the object durable; returns the bytes that it takes.
-    pub(crate) fn finish(mut self) -> Result<u64, Error> {
-        Ok(self.end_frame().map_err(unwritten(&self.place))?.0.finish()?)
-    }
-
-    /// Begins a frame here. Returns its position in the compressed bytes.
-    pub(crate) fn next_frame(&mut self) -> Result<u64, Error> {
-        let upload = self.end_frame().map_err(unwritten(&self.place))?;
-        let stored = upload.1;
-        self.encoder = Some(begin_frame(upload).map_err(unwritten(&self.place))?);
-        Ok(stored)
-    }
-
-    fn end_frame(&mut self) -> io::Result<Counted> {
-        self.in_frame = 0;
-        self.encoder.take().ok_or(io::ErrorKind::BrokenPipe)?.finish()
+    pub(crate) fn finish(self) -> Result<u64, Error> {
+        Ok(self.encoder.finish().map_err(unwritten(&self.place))?.finish()?)
     }
 }
 
-fn begin_frame(upload: Counted) -> io::Result<Encoder> {
-    let mut encoder = Encoder::new(upload, ZSTD_LEVEL)?;
+pub(crate) fn encoder<W: Write>(output: W) -> io::Result<write::Encoder<'static, W>> {
+    let mut encoder = write::Encoder::new(output, ZSTD_LEVEL)?;
     encoder.include_checksum(true)?;
     Ok(encoder)
 }
 
-fn unwritten(place: &str) -> impl FnOnce(io::Error) -> Error {
+pub(crate) fn unwritten(place: &str) -> impl FnOnce(io::Error) -> Error {
     move |source| StoreError::Io { action: "write", place: place.to_owned(), source }.into()
 }
 
@@ -108,6 +62,8 @@ pub(crate) struct Offset {
 pub(crate) struct Unpacker {
     object: BufReader<Box<dyn Read + Send>>,
     decoder: Decoder<'static>,
+    /// Replaces those two, after [`Self::in_parallel`].
+    ahead: Option<FrameReader>,
     at: Offset,
     /// Where the frame that was read last begins.
     pub(crate) frame: Offset,
@@ -128,7 +84,18 @@ impl Unpacker {
     fn of(place: String, object: Box<dyn Read + Send>, frame: Offset) -> Result<Self, Error> {
         let object = BufReader::with_capacity(CHUNK, object);
         let decoder = Decoder::new().map_err(|e| Error::reading(&place, e))?;
-        Ok(Self { object, decoder, at: frame, frame, is_frame_over: false, place })
+        Ok(Self { object, decoder, ahead: None, at: frame, frame, is_frame_over: false, place })
+    }
+
+    /// Reads ahead and decompresses in other threads, if the object's frames state their sizes.
+    pub(crate) fn in_parallel(mut self) -> Result<Self, Error> {
+        let failed = |e| Error::reading(&self.place, e);
+        if frames::content_bytes(self.object.fill_buf().map_err(failed)?).is_some() {
+            let nothing = BufReader::new(Box::new(io::empty()) as _);
+            let object = std::mem::replace(&mut self.object, nothing);
+            self.ahead = Some(FrameReader::begin(object, self.frame).map_err(failed)?);
+        }
+        Ok(self)
     }
 
     /// Fills the buffer as far as there is content; returns the number of bytes.
@@ -154,6 +121,9 @@ impl Read for Unpacker {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         if buf.is_empty() {
             return Ok(0);
+        }
+        if let Some(ahead) = &mut self.ahead {
+            return ahead.read(buf).inspect(|_| self.frame = ahead.frame);
         }
         loop {
             let input = self.object.fill_buf()?;

@@ -164,6 +164,10 @@ impl<'a, 'b, S: FnMut(u64, u64)> Contents<'a, 'b, S> {
         let archive = start.archive.as_str();
         let space = archive.strip_suffix(TAR).filter(|_| archive != BASE);
         let mut content = Unpacker::at_frame(self.store, &part(self.backup, archive), start.frame)?;
+        // Reading ahead would fetch the files that a partial restore passes over.
+        if self.large.is_empty() {
+            content = content.in_parallel()?;
+        }
         let place = content.place.clone();
         let failed = |e: io::Error| Error::reading(&place, e);
         let before = start.entry.saturating_sub(start.frame.content);

@@ -25,10 +25,11 @@ use quorate_wire::frame::{Message, take_cstr};
 use quorate_wire::replication::text_columns;
 
 use crate::contents::{BASE, MANIFEST, TAR};
+use crate::frames::spare_cores;
 use crate::incremental::upload_manifest;
 use crate::index::{INDEX, Index, TableFiles};
 use crate::large_files::LargeFile;
-use crate::limits::{BAD_PAGES_MAX, SERVER_SILENT_MAX};
+use crate::limits::{BAD_PAGES_MAX, PACKING_THREADS_MAX, SERVER_SILENT_MAX};
 use crate::listing::{json, plain_name, to_json};
 use crate::verify::history_of;
 use crate::{Error, Store, StoreError, apart, listing, own_listing, readme};
@@ -60,6 +61,8 @@ pub struct CopyOptions {
     /// The backup to build on; `None`: a full backup. If the server cannot build on it, the backup is
     /// a full one, and [`Copied::why_full`] has the reason.
     pub parent: Option<BackupId>,
+    /// Threads that compress; `None`: half of the cores.
+    pub threads: Option<u8>,
 }
 
 /// A backup whose files are in the archive. The backup counts once its WAL is there, too.
@@ -246,8 +249,9 @@ async fn receive(
     };
     check_sizes(&*store, id, &begin.sizes)?;
 
-    let (parent, files) =
-        (request.options.parent, Files::begin(Arc::clone(&store), id, begin.sizes.clone())?);
+    let threads = options.threads.map_or_else(|| spare_cores(PACKING_THREADS_MAX), usize::from);
+    let files = Files::begin(Arc::clone(&store), id, begin.sizes.clone(), threads)?;
+    let parent = request.options.parent;
     let mut pages = Vec::new();
     let answer = match read(&mut server, begin, &files, &mut progress, &mut pages).await {
         Err(Error::Server(quorate_replication::Error::Server { code, .. }))

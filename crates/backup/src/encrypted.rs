@@ -19,10 +19,10 @@ mod cipher;
 mod cipher;
 
 /// The end of the names of objects with the database's content. Records and histories stay plain.
-const COMPRESSED: &str = ".zst";
+pub(crate) const COMPRESSED: &str = ".zst";
 
 /// The suffix of encrypted objects.
-const AGE: &str = ".age";
+pub(crate) const AGE: &str = ".age";
 
 /// The age format: a nonce follows the header, and a tag follows each chunk.
 const NONCE_BYTES: u64 = 16;
@@ -158,10 +158,19 @@ impl Store for Encrypted {
     }
 
     fn remove(&self, name: &str) -> Result<(), StoreError> {
-        if name.ends_with(COMPRESSED) {
-            return self.store.remove_all(&[&format!("{name}{AGE}"), name]);
+        if !name.ends_with(COMPRESSED) {
+            return self.store.remove(name);
         }
-        self.store.remove(name)
+        // An object that exists in both forms is listed again, and goes with the next pass of retention.
+        let encrypted = format!("{name}{AGE}");
+        match self.access.encrypt_to.is_empty() {
+            true => self.store.remove_one_of(&[name, &encrypted]),
+            false => self.store.remove_one_of(&[&encrypted, name]),
+        }
+    }
+
+    fn raw(&self) -> Option<&dyn Store> {
+        Some(&*self.store)
     }
 }
 

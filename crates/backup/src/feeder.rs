@@ -110,7 +110,9 @@ impl Feeder {
             let batch = self.batch(first..last);
             let placed = at_once(&batch, |(segment, objects)| match objects.is_empty() {
                 true => Ok(0),
-                false => archived::read_listed(objects, |objects| self.put(*segment, objects)),
+                false => archived::read_listed(&*self.store, objects, |objects| {
+                    self.put(*segment, objects)
+                }),
             });
             for ((segment, _), bytes) in batch.iter().zip(placed) {
                 let bytes = bytes?;

@@ -4,8 +4,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
-use crate::codec::{Offset, Packer};
+use crate::codec::Offset;
 use crate::contents::TAR_BLOCK;
+use crate::frames::FramePacker;
 use crate::limits::LARGE_FILE_BYTES;
 
 /// A large file in a tar file.
@@ -21,7 +22,7 @@ pub(crate) struct LargeFile {
 
 /// Compresses one tar file.
 pub(crate) struct TarPacker {
-    packer: Packer,
+    packer: FramePacker,
     /// The bytes so far.
     at: u64,
     /// The beginning of the header that is being read.
@@ -30,12 +31,13 @@ pub(crate) struct TarPacker {
     end: u64,
     /// The present entry's path and position, if it is large.
     large: Option<(String, u64)>,
-    found: Vec<LargeFile>,
+    /// Each with the number of its last frame, whose end is not known yet.
+    found: Vec<(LargeFile, usize)>,
 }
 
 impl TarPacker {
     /// Content that is no tar file is only compressed.
-    pub(crate) fn new(packer: Packer, is_tar: bool) -> Self {
+    pub(crate) fn new(packer: FramePacker, is_tar: bool) -> Self {
         let end = if is_tar { 0 } else { u64::MAX };
         Self { packer, at: 0, header: Vec::new(), end, large: None, found: Vec::new() }
     }
@@ -51,8 +53,8 @@ impl TarPacker {
             if in_header {
                 self.read_header(part);
             } else if let Some((path, begin)) = self.large.take_if(|_| self.at == self.end) {
-                let after = Offset { stored: self.packer.next_frame()?, content: self.at };
-                self.found.push(LargeFile { path, begin, after });
+                let after = Offset { stored: 0, content: self.at };
+                self.found.push((LargeFile { path, begin, after }, self.packer.end_frame()?));
             }
         }
         Ok(())
@@ -73,6 +75,11 @@ impl TarPacker {
 
     /// Returns the bytes that the object takes, and its large files.
     pub(crate) fn finish(self) -> Result<(u64, Vec<LargeFile>), Error> {
-        Ok((self.packer.finish()?, self.found))
+        let (bytes, ends) = self.packer.finish()?;
+        let placed = self.found.into_iter().map(|(mut file, frame)| {
+            file.after.stored = ends[frame];
+            file
+        });
+        Ok((bytes, placed.collect()))
     }
 }

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! `quorate_core::backup` has the names and all decisions; this crate does the blocking IO.
-//! Everything but [`copy`] belongs on a thread that may wait. Memory stays below 32 MB with a
-//! directory. A bucket adds the parts and ranges that are on their way, which [`limits`] bounds.
+//! Everything but [`copy`] belongs on a thread that may wait. A backup or restore needs up to 32 MB
+//! for each of its threads. A bucket adds the parts and ranges that are on their way, which [`limits`] bounds.
 //! A listing takes about 100 bytes for each segment.
 //! An archiver that sends several segments at once holds up to 64 MB of them.
 //!
@@ -26,6 +26,8 @@
 //!   `agent/src/features/backup/resume.rs` → `journal.rs`
 //! - A partial restore: `quorate/src/cli/restore/partial.rs` → `index.rs`, `footprints.rs` →
 //!   `wal/src/blank.rs`
+//! - A second archive: `core/src/backup/second.rs`, `shared_wal.rs`; `core/src/backup/lacking.rs` →
+//!   `mirror.rs`; `pair.rs`
 //! - A cluster from an archive: `quorate/src/cli/from_archive.rs`
 //! - Restore in place: `quorate/src/cli/replace.rs` → `core/src/authority/replacement.rs`
 
@@ -49,6 +51,7 @@ mod encrypted;
 mod codec;
 mod folder;
 mod follower;
+mod frames;
 mod full_folders;
 mod head;
 mod listing;
@@ -56,6 +59,8 @@ mod succession;
 
 mod archiver;
 mod pg_wal;
+mod pieces;
+mod shared_wal;
 mod tip;
 
 mod copy;
@@ -65,7 +70,10 @@ mod large_files;
 
 mod catalog;
 mod document;
+mod mirror;
+mod pair;
 mod points;
+mod removal;
 
 mod archived;
 mod contents;
@@ -82,7 +90,7 @@ mod verify;
 #[cfg(test)]
 mod tests;
 
-pub use access::{Access, ENV_FILE, parse as parse_env_file, read_env_file};
+pub use access::{Access, ENV_FILE, env_file, parse as parse_env_file, read_env_file};
 pub use apart::apart;
 pub use archiver::{Archiver, Progress};
 pub use catalog::{Catalog, Complete, Follow, catalog};
@@ -97,12 +105,16 @@ pub use full_folders::FullFolders;
 pub use head::{head, write_head};
 pub use index::{TABLES_QUERY, TableFiles, indexed_tables};
 pub use listing::{lineage, listing};
+pub use mirror::{Mirror, Mirrored};
+pub use pair::Pair;
 pub use patience::Patience;
 pub use plan::{Plan, PlanError, Request, plan};
 pub use points::{expire_points, points, record_point};
 pub use quorate_core::backup::{History, RestorePoint};
 pub use quorate_wire::Retry;
 pub use readme::readme;
+pub use removal::remove_expired;
+pub use shared_wal::SharedWal;
 pub use store::{Found, Store, Upload, end_probe, folders, open, probe, renew_probe};
 pub use succession::{outline, related, upgrades};
 pub use tip::settle;

@@ -8,6 +8,12 @@ pub const ZSTD_LEVEL: i32 = 1;
 /// Content of one zstd frame in a backup's files. An interrupted restore continues at a frame.
 pub const FRAME_BYTES: u64 = 16 << 20;
 
+/// Most threads that compress a backup by default.
+pub const PACKING_THREADS_MAX: usize = 8;
+
+/// Most threads that decompress one. More would outrun the thread that writes the files.
+pub const UNPACKING_THREADS_MAX: usize = 4;
+
 /// Largest journal of a restore that is read: the marks of ten terabytes in small files.
 pub const JOURNAL_BYTES_MAX: u64 = 96 << 20;
 
@@ -83,9 +89,23 @@ pub const POINTS_NAMED: usize = 5;
 /// Largest `archive.env` and largest file of keys.
 pub const ENV_FILE_MAX: u64 = 64 * 1024;
 
-/// Pieces that one call of [`Archiver::advance`](crate::Archiver::advance) removes. Each takes requests to
-/// the store, and new WAL waits meanwhile. A call adds one piece at most.
-pub const PIECES_REMOVED_MAX: usize = 4;
+/// WAL whose compressed objects wait in memory until the writer's other archive has them too.
+pub const SHARED_WAL_BYTES: u64 = 128 << 20;
+
+/// The number of those objects.
+pub const SHARED_OBJECTS_MAX: usize = 64;
+
+/// Segments that are copied from one archive to the other at once.
+pub const COPIES_AT_ONCE: usize = 4;
+
+/// Failed removals after which retention gives up for now, because the archive is probably away.
+pub const FAILED_REMOVALS_MAX: usize = 16;
+
+/// Files of which a restore says that it takes them from the other archive.
+pub const FALLBACKS_NAMED: usize = 5;
+
+/// Bytes of a store's error that are read.
+pub const ERROR_BYTES_MAX: usize = 64 * 1024;
 
 /// Objects of WAL that a restore fetches from a bucket at once: a store answers in 20 to 100 ms.
 pub const FETCHES_AT_ONCE: usize = 16;

@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 
 use crate::archived::segment_of;
 use crate::limits::{LISTS_AT_ONCE, TEXT_MAX};
+use crate::pair::with_fallback;
 use crate::{Error, FullFolders, Store, StoreError};
 
 /// Reads an archive's record, the records of its backups, and the names of its WAL.
@@ -80,13 +81,15 @@ pub(crate) fn listing_after(store: &dyn Store, full: &mut FullFolders) -> Result
 /// # Errors
 /// [`StoreError::NotFound`] when the archive does not know the timeline.
 pub fn lineage(store: &dyn Store, timeline: TimelineId) -> Result<Lineage, Error> {
-    let text = match timeline {
-        TimelineId(..=1) => String::new(),
-        _ => history_text(store, timeline)?,
-    };
-    Lineage::parse(timeline, &text).map_err(|reason| {
-        let place = store.place(&plain_name(&Object::History(timeline)));
-        Error::Damaged { place, reason }
+    with_fallback(store, || {
+        let text = match timeline {
+            TimelineId(..=1) => String::new(),
+            _ => history_text(store, timeline)?,
+        };
+        Lineage::parse(timeline, &text).map_err(|reason| {
+            let place = store.place(&plain_name(&Object::History(timeline)));
+            Error::Damaged { place, reason }
+        })
     })
 }
 
@@ -169,9 +172,10 @@ fn parse(names: impl Iterator<Item = String>, segment_bytes: u64) -> impl Iterat
 
 /// Reads a record.
 pub(crate) fn json<T: DeserializeOwned>(store: &dyn Store, name: &str) -> Result<T, Error> {
-    let text = text(store, name)?;
-    serde_json::from_str(&text)
-        .map_err(|e| Error::Damaged { place: store.place(name), reason: e.to_string() })
+    with_fallback(store, || {
+        serde_json::from_str(&text(store, name)?)
+            .map_err(|e| Error::Damaged { place: store.place(name), reason: e.to_string() })
+    })
 }
 
 /// A record as an operator can read it, too: one line for each field.

@@ -162,7 +162,7 @@ impl Scan<'_> {
 
 /// The bytes of an object, and the position of the first one.
 fn fetch(store: &dyn Store, object: &Object, size: u64) -> Result<(Lsn, Vec<u8>), Error> {
-    archived::read_listed(std::slice::from_ref(object), |objects| {
+    archived::read_listed(store, std::slice::from_ref(object), |objects| {
         let is_whole = matches!(objects[0], Object::Whole(_));
         let mut bytes = Vec::with_capacity(if is_whole { size as usize } else { 0 });
         archived::read(store, &objects[0], size, |more| {

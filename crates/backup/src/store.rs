@@ -111,12 +111,23 @@ pub trait Store: Send + Sync + Debug {
     /// [`StoreError`].
     fn remove(&self, name: &str) -> Result<(), StoreError>;
 
-    /// Removes those of a few objects that exist, in this order.
+    /// Removes an object that has one of these names, the likeliest first.
     ///
     /// # Errors
     /// [`StoreError`].
-    fn remove_all(&self, names: &[&str]) -> Result<(), StoreError> {
+    fn remove_one_of(&self, names: &[&str]) -> Result<(), StoreError> {
         names.iter().try_for_each(|name| self.remove(name))
+    }
+
+    /// The same folder with its objects as they are stored, if this store encrypts and decrypts them.
+    fn raw(&self) -> Option<&dyn Store> {
+        None
+    }
+
+    /// Learns that the object at this place cannot be read. Returns whether another attempt gets another
+    /// copy of it.
+    fn avoid(&self, _place: &str) -> bool {
+        false
     }
 }
 

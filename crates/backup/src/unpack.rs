@@ -21,6 +21,7 @@ use quorate_wal::LeftOut;
 
 use crate::contents::Contents;
 use crate::journal::{Done, Folder, Journal, Line, Mark};
+use crate::pair::with_fallback;
 use crate::{Error, Store, StoreError, incremental, tablespace_mark};
 
 /// The control file, without which PostgreSQL cannot start.
@@ -113,6 +114,16 @@ impl Unpack {
 /// [`Error::Occupied`], [`Error::Combine`], and [`Error::Damaged`] at the first file that differs
 /// from the manifest. The files written so far stay, but PostgreSQL cannot start on them.
 pub fn unpack(
+    store: &dyn Store,
+    listing: &Listing,
+    backup: &BackupRecord,
+    into: &Unpack,
+    mut progress: impl FnMut(u64, u64),
+) -> Result<(), Error> {
+    with_fallback(store, || attempt(store, listing, backup, into, &mut progress))
+}
+
+fn attempt(
     store: &dyn Store,
     listing: &Listing,
     backup: &BackupRecord,

@@ -53,7 +53,7 @@ pub fn verify(
     let mut done = 0;
     for number in first..until.0.div_ceil(size) {
         let objects = listing.wal.parts_of(Wal::file_for(&history, number, size));
-        done += archived::read_listed(&objects, |objects| {
+        done += archived::read_listed(store, &objects, |objects| {
             let bytes =
                 objects.iter().map(|object| archived::read(store, object, size, |_| Ok(())));
             bytes.sum::<Result<u64, Error>>()

@@ -14,12 +14,15 @@ mod copying;
 mod coverage;
 pub mod drill;
 mod folder;
+mod lacking;
 mod name;
+mod needed;
 mod node;
 mod parent;
 mod record;
 mod restore;
 mod retention;
+mod second;
 mod seed;
 mod spec;
 mod succession;
@@ -31,11 +34,13 @@ mod wal;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use archive_spec::{ArchiveSpec, Bucket, Location, Provider, location};
+pub use archive_spec::{ArchiveSpec, Bucket, Location, Provider, SecondSpec, location};
 pub use copying::{BackupFacts, BadPage, Copying};
 pub use coverage::{Coverage, Standing};
 pub use folder::{FolderStatus, Former, Newcomer, Owner, Survey, Verdict, own_timeline};
+pub use lacking::{Lacking, Transfer, lacking};
 pub use name::{Object, Segment};
+pub use needed::{Reason, Reasons, is_alone, reasons};
 pub use node::choose_node;
 pub use parent::{INCREMENTAL_SINCE, choose_parent, has_other_keys};
 pub use record::{
@@ -46,6 +51,7 @@ pub use restore::{
     usable,
 };
 pub use retention::{Removal, retain};
+pub use second::{ArchiveId, ArchiveReport, archive_for_backup};
 pub use seed::{SeedView, choose_seed};
 pub(crate) use spec::validate;
 pub use spec::{Archived, BackupSpec, DrillSchedule};

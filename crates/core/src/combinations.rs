@@ -406,7 +406,7 @@ fn operation_of<'a>(state: &State, change: &'a Change) -> Option<(Operation, Opt
 impl Operation {
     /// The operation that a drill is.
     pub fn of_drill(drill: Drill) -> Self {
-        if drill == Drill::Restore { Self::RestoreDrill } else { Self::FailureDrill }
+        if drill.archive().is_some() { Self::RestoreDrill } else { Self::FailureDrill }
     }
 }
 

@@ -31,7 +31,10 @@ use crate::tables::TablesChange;
 use crate::upgrade::Upgrade;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 27;
+pub const FORMAT: u32 = 28;
+
+/// The first format that has a second archive, and weekly, monthly and yearly backups.
+const SECOND_ARCHIVE_FORMAT: u32 = 28;
 
 /// The first format that has the mode `direct`, and records choices in `gateway.chosen`.
 pub const CHOICES_FORMAT: u32 = 26;
@@ -452,6 +455,24 @@ pub const FEATURES: &[Feature] = &[
         format: SCRUB_FORMAT,
         name: "the drill `bad-page`",
         is_used: |change| drills(change).contains(&Drill::BadPage),
+    },
+    Feature {
+        format: SECOND_ARCHIVE_FORMAT,
+        name: "a second archive",
+        is_used: |change| {
+            drills(change).contains(&Drill::RestoreSecond)
+                || documents(change).iter().any(|d| !d.archive.second.is_default())
+        },
+    },
+    Feature {
+        format: SECOND_ARCHIVE_FORMAT,
+        name: "`keep_weekly`, `keep_monthly`, `keep_yearly` and `threads` in `[backup]`",
+        is_used: |change| {
+            documents(change).iter().map(|d| &d.backup).any(|it| {
+                it.keep_weekly.or(it.keep_monthly).or(it.keep_yearly).is_some()
+                    || it.threads.is_some()
+            })
+        },
     },
 ];
 

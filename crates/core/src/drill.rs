@@ -10,6 +10,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::backup::ArchiveId;
 use crate::document::Document;
 use crate::human_readable::seconds;
 use crate::limits::UNDISTURBED_GAP;
@@ -42,11 +43,13 @@ pub enum Drill {
     RegionCut,
     /// A standby's disk loses a page.
     BadPage,
+    /// A backup of the second archive is restored beside the cluster.
+    RestoreSecond,
 }
 
 impl Drill {
     /// All drills, gentle ones first.
-    pub const ALL: [Drill; 10] = [
+    pub const ALL: [Drill; 11] = [
         Drill::Switchover,
         Drill::ReplicaLag,
         Drill::SlotPileUp,
@@ -57,7 +60,21 @@ impl Drill {
         Drill::HostLoss,
         Drill::Partition,
         Drill::Restore,
+        Drill::RestoreSecond,
     ];
+
+    /// The drill that restores from an archive.
+    pub fn restoring(id: ArchiveId) -> Self {
+        match id {
+            ArchiveId::First => Drill::Restore,
+            ArchiveId::Second => Drill::RestoreSecond,
+        }
+    }
+
+    /// The archive from which it restores; `None` if it is no restore drill.
+    pub fn archive(self) -> Option<ArchiveId> {
+        ArchiveId::BOTH.into_iter().find(|id| Self::restoring(*id) == self)
+    }
 
     /// Its name on the command line.
     pub fn name(self) -> &'static str {
@@ -70,6 +87,7 @@ impl Drill {
             Drill::SlotPileUp => "slot-pile-up",
             Drill::ConsensusLeaderLoss => "consensus-leader-loss",
             Drill::Restore => "restore",
+            Drill::RestoreSecond => "restore-second",
             Drill::RegionCut => "region-cut",
             Drill::BadPage => "bad-page",
         }
@@ -85,6 +103,7 @@ impl Drill {
             | Drill::SlotPileUp
             | Drill::ConsensusLeaderLoss
             | Drill::Restore
+            | Drill::RestoreSecond
             | Drill::RegionCut
             | Drill::BadPage => Effect::Stays,
         }
@@ -356,9 +375,12 @@ pub struct LastRestore {
 }
 
 impl LastRestore {
-    /// The last restore drill among these that was not aborted.
-    pub fn of<'a>(drills: impl DoubleEndedIterator<Item = &'a Record>) -> Option<Self> {
-        let mut drills = drills.filter(|r| r.drill == Drill::Restore);
+    /// The last restore drill of an archive among these that was not aborted.
+    pub fn of<'a>(
+        id: ArchiveId,
+        drills: impl DoubleEndedIterator<Item = &'a Record>,
+    ) -> Option<Self> {
+        let mut drills = drills.filter(|r| r.drill == Drill::restoring(id));
         let record = drills.rfind(|r| r.outcome != Outcome::Aborted)?;
         Some(Self {
             at: record.at,

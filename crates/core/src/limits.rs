@@ -340,6 +340,9 @@ pub const BACKUP_KEEP_DAYS_MAX: u16 = 3660;
 pub const BACKUP_FULL_LEAST: usize = 2;
 /// Fastest reading that a backup can be held to, in megabytes a second: PostgreSQL's own limit.
 pub const BACKUP_RATE_MB_MAX: u32 = 1024;
+
+/// Most threads that compress a backup. Each one needs up to 32 MB.
+pub const BACKUP_THREADS_MAX: u8 = 32;
 /// By how much the clocks of two nodes may differ where a backup is chosen by time.
 pub const BACKUP_CLOCKS_APART_MS: u64 = 5000;
 /// Age from which on a backup without a record may count as interrupted.

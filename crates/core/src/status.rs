@@ -6,7 +6,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{Archived, BackupFacts, Copying, Coverage, FolderStatus};
+use crate::backup::{ArchiveReport, Archived, BackupFacts, Copying, Coverage, FolderStatus};
 use crate::because::Because;
 use crate::compatibility::FORMAT;
 use crate::damage::Damage;
@@ -288,6 +288,9 @@ pub struct WriterStatus {
     /// Whether the archive's folder is this cluster's own; `None` without an archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub folder: Option<FolderStatus>,
+    /// The same three for the second archive; `None` without one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub second: Option<Box<ArchiveReport>>,
     /// The state of its region; `None` unless it does a region's work.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<Box<RegionSummary>>,

@@ -78,8 +78,7 @@ mod tests {
     #[test]
     fn the_harness_reports_these_errors() {
         let harness = crate::setup::root().unwrap().join("crates/e2e");
-        for (file, error) in ["src/cluster/build.rs", "tests/it/seaweed.rs"].iter().zip(SLOW_STARTS)
-        {
+        for (file, error) in ["src/cluster/build.rs", "src/seaweed.rs"].iter().zip(SLOW_STARTS) {
             assert!(std::fs::read_to_string(harness.join(file)).unwrap().contains(error), "{file}");
         }
     }

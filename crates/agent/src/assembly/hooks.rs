@@ -51,9 +51,7 @@ impl LoopHooks for Agent {
         status.lags = self.lags.judged(status.term);
         status.slots = self.slots.summary(status.term);
         status.writes_stopped = self.slots.writes_stopped();
-        status.archived = self.backups.archived(status.term, released);
-        status.coverage = self.backups.coverage();
-        status.folder = backup::folder_status(&self.backups, status.term);
+        self.backups.complete(status, released);
         status.region = self.regions.report().map(RegionSummary::of).map(Box::new);
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_api::status::{ClusterStatus, Member};
+use quorate_core::backup::ArchiveId;
 use quorate_core::candidates::candidates;
 use quorate_core::coordinator::ClusterView;
 use quorate_core::findings::{Knowledge, claims, findings};
@@ -65,6 +66,8 @@ impl Agent {
         let knowledge = Knowledge { view, at, leader, because: &because, breaches: &breaches };
         let found = findings(knowledge);
         let claims = claims(knowledge, &found);
+        let standing =
+            |id| backup::standing(&state, word.as_ref(), id).filter(|_| state.lead.leads());
         let status = ClusterStatus {
             cluster_id: state.cluster_id.clone(),
             cluster_name: state.document().name.clone(),
@@ -86,7 +89,8 @@ impl Agent {
             claims,
             breaches,
             alerts: alerts::told(&self.alerts, &state),
-            backups: backup::standing(&state, word.as_ref()).filter(|_| state.lead.leads()),
+            backups: standing(ArchiveId::First),
+            second_archive: standing(ArchiveId::Second),
             scrubs: state.scrubs.clone(),
             region: regions::summary(&document, word.as_ref()),
             follow: self.following.status(&state),

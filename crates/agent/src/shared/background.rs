@@ -8,6 +8,7 @@ use std::fmt::Display;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_core::backup::ArchiveId;
 use quorate_core::finding::Finding;
 use quorate_core::{Moment, NodeId};
 use quorate_link::clock;
@@ -37,11 +38,13 @@ pub enum Task {
     /// Rotates PostgreSQL's log file.
     LogRotation,
     /// Removes expired backups and WAL.
-    Retention,
+    Retention(ArchiveId),
     /// Stores the cluster document in the archive.
-    ArchiveDocument,
+    ArchiveDocument(ArchiveId),
     /// Renews `head.json`, and looks for other writers in the archive.
-    ArchiveHead,
+    ArchiveHead(ArchiveId),
+    /// Copies backups from one archive to the other.
+    Mirror,
     /// Finds out whether a backup is due.
     BackupSchedule,
     /// Begins the restore drill when it is due.
@@ -72,13 +75,14 @@ impl Task {
                 ("bookmark", "save a bookmark", "it may need a copy after a failover")
             }
             Self::LogRotation => ("log", "rotate PostgreSQL's log file", "the file grows"),
-            Self::Retention => ("retention", "remove expired backups", "the archive grows"),
-            Self::ArchiveDocument => {
+            Self::Retention(_) => ("retention", "remove expired backups", "the archive grows"),
+            Self::ArchiveDocument(_) => {
                 ("document", "archive the cluster document", "a restore gets older settings")
             }
-            Self::ArchiveHead => {
+            Self::ArchiveHead(_) => {
                 ("head", "renew the archive's head.json", "a restore cannot tell what it lacks")
             }
+            Self::Mirror => ("mirror", "copy files between the archives", "one of them lacks some"),
             Self::BackupSchedule => {
                 ("backups", "find out whether a backup is due", "it takes none")
             }
@@ -99,6 +103,14 @@ impl Task {
             }
         };
         (name, action.to_owned(), effect)
+    }
+
+    /// The archive that it works on; the first if it needs none.
+    fn archive(&self) -> ArchiveId {
+        match self {
+            Self::Retention(id) | Self::ArchiveDocument(id) | Self::ArchiveHead(id) => *id,
+            _ => ArchiveId::First,
+        }
     }
 
     fn patience(&self) -> Duration {
@@ -153,7 +165,8 @@ impl Background {
         let finding = |(task, unfinished): (&Task, &Unfinished)| {
             let (name, action, effect) = task.words();
             let error = unfinished.error.as_deref().unwrap_or("it gets no answer");
-            let sentence = format!("{me} cannot {action}, so {effect}: {error}");
+            let sentence =
+                task.archive().label(format!("{me} cannot {action}, so {effect}: {error}"));
             if *task == Task::Login {
                 let finding = Finding::new("hosts", "logins-hang", sentence).about(me).critical();
                 return finding.remedy("See `quorate alerts runbook logins-hang`");
@@ -165,7 +178,7 @@ impl Background {
                 }
                 _ => "Remove that cause. Quorate keeps trying",
             };
-            finding.about(format!("{me}/{name}")).remedy(remedy)
+            finding.about(task.archive().subject(&format!("{me}/{name}"))).remedy(remedy)
         };
         lasting.map(finding).collect()
     }
@@ -187,12 +200,12 @@ mod tests {
     #[test]
     fn a_failure_is_a_finding_from_when_it_has_lasted_until_a_success() {
         let tasks = Background::default();
-        tasks.fail(Task::Retention, "it is read-only");
+        tasks.fail(Task::Retention(ArchiveId::First), "it is read-only");
         assert!(sentences(&tasks, Duration::ZERO).is_empty());
-        tasks.begin(Task::Retention);
+        tasks.begin(Task::Retention(ArchiveId::First));
         let expected = "n1 cannot remove expired backups, so the archive grows: it is read-only";
         assert_eq!(sentences(&tasks, USUAL_PATIENCE), [expected]);
-        tasks.note(Task::Retention, &Ok::<_, String>(()));
+        tasks.note(Task::Retention(ArchiveId::First), &Ok::<_, String>(()));
         assert!(sentences(&tasks, USUAL_PATIENCE).is_empty());
     }
 

@@ -176,6 +176,12 @@ pub const ACCESS_EVERY: Duration = Duration::from_secs(10);
 pub const ARCHIVE_LOOK: Duration = Duration::from_millis(250);
 /// How long somebody waits at the most who wants all WAL to be archived now.
 pub const ARCHIVE_FLUSH_WAIT: Duration = Duration::from_secs(15);
+/// How long a flush waits for the other archive, once one has all WAL.
+pub const ARCHIVE_FLUSH_OTHER_WAIT: Duration = Duration::from_secs(2);
+/// How often two archives are compared although nothing seems to have changed.
+pub const MIRROR_EVERY: Duration = Duration::from_secs(3600);
+/// The same while one of them lacks something.
+pub const MIRROR_RETRY: Duration = Duration::from_secs(10);
 /// Pause between looks whether it is.
 pub const ARCHIVE_FLUSH_LOOK: Duration = Duration::from_millis(20);
 /// How long a writer that stops waits for the archive to get its last commits.

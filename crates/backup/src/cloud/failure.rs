@@ -11,7 +11,7 @@ use crate::error::{Cause, Remote};
 use crate::limits::STORE_WORDS_MAX;
 
 /// How the library's message begins for an answer that is no success. Its type is private.
-const STATUS: &str = "Server returned non-2xx status code: ";
+pub(super) const STATUS: &str = "Server returned non-2xx status code: ";
 
 /// Texts by which answers name a cause that their status does not.
 const EXPIRED: [&str; 3] = ["ExpiredToken", "TokenRefreshRequired", "in the specified time frame"];
@@ -20,6 +20,33 @@ const NO_CHECKSUM: [&str; 3] =
 const LOCKED: [&str; 4] =
     ["BlobImmutableDueTo", "RetentionPolicyNotMet", "ObjectLocked", "WORM protected"];
 const OFFLINE: [&str; 3] = ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"];
+
+/// Codes that pass by themselves, although their status blames the client. The providers' own clients
+/// repeat such a request.
+const PASSING: [&str; 14] = [
+    "BadDigest",
+    "BandwidthLimitExceeded",
+    "ConditionalRequestConflict",
+    "IDPCommunicationError",
+    "IncompleteBody",
+    "OperationAborted",
+    "PriorRequestNotComplete",
+    "RequestLimitExceeded",
+    "RequestThrottled",
+    "RequestTimeout",
+    "SlowDown",
+    "ThrottledException",
+    "Throttling",
+    "TooManyRequests",
+];
+
+/// Whether the body of an error has such a code. Some services add `Exception` to it.
+pub(super) fn is_passing(body: &str) -> bool {
+    let is = |code: &str| {
+        PASSING.contains(&code) || PASSING.contains(&code.trim_end_matches("Exception"))
+    };
+    element(body, "Code").is_some_and(is)
+}
 
 /// Values below this length are no secrets, but switches such as `true`.
 const SECRET_BYTES_MIN: usize = 6;
@@ -55,6 +82,7 @@ fn answered(answer: &str) -> (Cause, String) {
     let (status, body) = answer.split_once(": ").unwrap_or((answer, ""));
     let has = |signs: &[&str]| signs.iter().any(|sign| body.contains(sign));
     let cause = match status.get(..3).and_then(|digits| digits.parse().ok()) {
+        _ if is_passing(body) => Cause::Failing,
         Some(400 | 403) if has(&EXPIRED) => Cause::Expired,
         Some(400) if has(&NO_CHECKSUM) => Cause::NoChecksum,
         Some(400 | 403 | 409) if has(&LOCKED) => Cause::Locked,

@@ -23,10 +23,11 @@ use object_store::client::{
 use quorate_sql::tls::{Roots, Verify};
 use tokio::time::{Duration, timeout};
 
+use super::failure::{STATUS, is_passing};
 use super::request_body::{RequestBody, unless_stalled};
 use crate::limits::{
-    CONNECT_MAX, CONNECTION_IDLE_MAX, CONNECTIONS_IDLE, SEND_BUFFER_BYTES, STORE_SILENT_MAX,
-    UPLOAD_RATE_MIN,
+    CONNECT_MAX, CONNECTION_IDLE_MAX, CONNECTIONS_IDLE, ERROR_BYTES_MAX, SEND_BUFFER_BYTES,
+    STORE_SILENT_MAX, UPLOAD_RATE_MIN,
 };
 
 /// Gives every store of this process the same pool of connections.
@@ -79,6 +80,9 @@ impl HttpService for Pool {
         let taken = Arc::default();
         let request = request.map(|body| RequestBody::new(body, Arc::clone(&taken)));
         match unless_stalled(&taken, limit, self.0.request(request)).await {
+            Some(Ok(response)) if matches!(response.status().as_u16(), 400 | 403 | 409) => {
+                unless_passing(limited(response)).await
+            }
             Some(Ok(response)) => Ok(limited(response)),
             Some(Err(e)) if e.is_connect() => Err(HttpError::new(HttpErrorKind::Connect, e)),
             // The library repeats requests of this kind. Ours are all safe to repeat.
@@ -86,6 +90,24 @@ impl HttpService for Pool {
             None => Err(silent()),
         }
     }
+}
+
+/// The library goes by an answer's status alone. So an error that passes by itself becomes a failed request,
+/// which the library repeats.
+async fn unless_passing(response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    let (head, mut body) = response.into_parts();
+    let mut bytes = Vec::new();
+    while bytes.len() < ERROR_BYTES_MAX
+        && let Some(frame) = body.frame().await
+    {
+        bytes.extend(frame?.into_data().unwrap_or_default());
+    }
+    let text = String::from_utf8_lossy(&bytes);
+    if is_passing(&text) {
+        let answer = io::Error::other(format!("{STATUS}{}: {text}", head.status));
+        return Err(HttpError::new(HttpErrorKind::Request, answer));
+    }
+    Ok(Response::from_parts(head, bytes.into()))
 }
 
 /// Limits the wait for each part of the body.

@@ -9,8 +9,8 @@ use quorate_wire::backend::COPY_DATA;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Part, unexpected};
-use crate::codec::Packer;
 use crate::contents::MANIFEST;
+use crate::frames::FramePacker;
 use crate::large_files::{LargeFile, TarPacker};
 use crate::limits::{MESSAGES_QUEUED, NICE};
 use crate::listing::plain_name;
@@ -35,6 +35,7 @@ impl Files {
         store: Arc<dyn Store>,
         id: BackupId,
         sizes: BTreeMap<String, u64>,
+        threads: usize,
     ) -> Result<Self, Error> {
         let (parts, received) = mpsc::channel(MESSAGES_QUEUED);
         let (done, result) = oneshot::channel();
@@ -42,7 +43,7 @@ impl Files {
             let own = rustix::thread::gettid();
             // The server has priority. The backup also works if this call fails.
             let _ = rustix::process::setpriority_process(Some(own), NICE);
-            let _ = done.send(store_files(&*store, id, &sizes, received));
+            let _ = done.send(store_files(&*store, id, &sizes, threads, received));
         };
         let thread = std::thread::Builder::new().name("quorate-backup".to_owned()).spawn(run);
         thread.map_err(Error::io("start a thread for", Path::new("the backup")))?;
@@ -68,6 +69,7 @@ fn store_files(
     store: &dyn Store,
     id: BackupId,
     sizes: &BTreeMap<String, u64>,
+    threads: usize,
     mut parts: mpsc::Receiver<Part>,
 ) -> Result<Stored, Error> {
     let mut stored = Stored::default();
@@ -87,8 +89,13 @@ fn store_files(
                 }
                 let Part::Begin(file) = part else { return Ok(stored) };
                 let name = plain_name(&Object::Part { backup: id, file: file.clone() });
-                let packer = Packer::of(store, &name, sizes.get(&file).copied().unwrap_or(0))?;
-                let packer = TarPacker::new(packer.in_frames(), file != MANIFEST);
+                let packer = FramePacker::new(
+                    store,
+                    &name,
+                    sizes.get(&file).copied().unwrap_or(0),
+                    threads,
+                )?;
+                let packer = TarPacker::new(packer, file != MANIFEST);
                 open = Some((file, packer));
             }
         }

@@ -76,7 +76,7 @@ mod tests {
     #[test]
     fn a_rate_stays_within_postgresqls_limits() {
         let command = |max_rate_mb| {
-            let options = CopyOptions { max_rate_mb, parent: None };
+            let options = CopyOptions { max_rate_mb, ..CopyOptions::default() };
             command(Request { id: BackupId::at(0), options, has_map: false })
         };
         assert!(!command(None).contains("MAX_RATE"));

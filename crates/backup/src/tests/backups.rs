@@ -11,6 +11,7 @@ use tar::{EntryType, Header};
 use super::*;
 
 mod interrupted;
+mod two_archives;
 
 /// An entry of an archive, and its bytes; none for a directory.
 type Entry<'a> = (&'a str, Option<&'a [u8]>);
@@ -123,7 +124,9 @@ impl Backup {
     }
 
     fn put(&mut self, file: &str, content: &[u8]) {
-        self.put_raw(file, &zstd::encode_all(content, 1).unwrap());
+        let mut encoder = crate::codec::encoder(Vec::new()).unwrap();
+        encoder.write_all(content).unwrap();
+        self.put_raw(file, &encoder.finish().unwrap());
     }
 
     fn put_raw(&mut self, file: &str, content: &[u8]) {

@@ -188,6 +188,27 @@ mod buckets {
         (emulator, proxy, world)
     }
 
+    #[test]
+    #[ignore = "long, stores"]
+    fn an_error_that_passes_is_repeated_whatever_its_status() {
+        let (_emulator, proxy, world) = proxied();
+        let codes =
+            [(400, "RequestTimeout"), (409, "OperationAborted"), (400, "ThrottlingException")];
+        let faults = codes.map(|(status, code)| Fault::Code(status, code));
+        proxy.with(("PUT", &faults), || world.store.create("a", b"1")).unwrap();
+        let error = proxy.with(("GET", &[faults[0]; TRIES]), || world.store.names("")).unwrap_err();
+        assert!(
+            words(&error).contains("returned 400 Bad Request: RequestTimeout"),
+            "{}",
+            words(&error)
+        );
+        proxy.take("");
+        proxy
+            .with(("PUT", &[Fault::Code(400, "InvalidArgument")]), || world.store.create("b", b""))
+            .unwrap_err();
+        assert_eq!(proxy.take("PUT").len(), 1);
+    }
+
     const EXPIRED: Fault = Fault::Code(400, "ExpiredToken");
 
     #[test]
@@ -225,9 +246,10 @@ mod buckets {
         assert_eq!(checksums(), [false, true, true, true]);
         assert!(read(store, "b").unwrap() == large);
 
-        for deletes in [1, 0] {
+        for methods in [["HEAD", "DELE"], ["HEAD", "HEAD"]] {
+            proxy.take("");
             store.remove("a.zst").unwrap();
-            assert_eq!(proxy.take("DELETE").len(), deletes);
+            assert_eq!(Vec::from_iter(proxy.take("").iter().map(|it| &it[..4])), methods);
         }
         let locked = [Fault::Code(403, "RetentionPolicyNotMet")];
         let error = proxy.with(("DELETE", &locked), || probe(store, "n1", &[])).unwrap_err();

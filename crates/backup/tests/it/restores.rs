@@ -135,7 +135,8 @@ impl Archived {
         let (id, node) = (BackupId::at(after.max(now_ms() / 1000)), NodeId::new("a").unwrap());
         let parent = self.last.filter(|_| self.writer.options.install.major() >= INCREMENTAL_SINCE);
         self.last = Some(id);
-        let (store, options) = (Arc::clone(&self.store), CopyOptions { max_rate_mb: None, parent });
+        let (store, options) =
+            (Arc::clone(&self.store), CopyOptions { max_rate_mb: None, parent, threads: Some(3) });
         let copying = copy(&socket, "quorate", store, id, node, options, |done, total| {
             assert!(done <= total && total > 0);
         });
@@ -415,7 +416,7 @@ async fn a_copy_that_fails_leaves_nothing() {
             store,
             id,
             node,
-            CopyOptions { max_rate_mb: Some(1), parent: None },
+            CopyOptions { max_rate_mb: Some(1), ..CopyOptions::default() },
             |_, _| {},
         )
     };

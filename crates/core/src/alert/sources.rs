@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{Key, Rule};
+use crate::backup::ArchiveId;
 use crate::coordinator::ClusterView;
 use crate::limits::FINDINGS_SETTLE;
 use crate::observed::recent;
@@ -40,7 +41,8 @@ impl Sources {
         let node_reports = node.is_none_or(|node| self.nodes.contains_key(&node));
         // A cluster that follows has no writer, and none of a writer's problems.
         let follows = !view.state.lead.leads();
-        let uses_archive = !follows && view.state.document().archive.to.is_some();
+        let id = ArchiveId::of_subject(&key.subject);
+        let uses_archive = !follows && view.state.document().archive.place(id).is_some();
         let has_settled = |since: Moment| view.now.since(since) >= FINDINGS_SETTLE;
         match key.rule {
             // These follow from the replicated state, or from silence itself.
@@ -57,11 +59,12 @@ impl Sources {
             | Rule::ValidationFailed
             | Rule::RestoreFailed => true,
             Rule::ArchiveBehind if uses_archive => {
-                let archived = serving(view).and_then(|report| report.archived.as_ref());
+                let archived = serving(view).and_then(|report| report.archive(id).archived);
                 archived.is_some_and(|it| it.end.0 > 0 && it.error.is_none())
             }
             Rule::BackupMissing => {
-                !uses_archive || serving(view).is_some_and(|report| report.coverage.is_some())
+                !uses_archive
+                    || serving(view).is_some_and(|report| report.archive(id).coverage.is_some())
             }
             Rule::Disk
             | Rule::CertificateExpiry

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::ArchiveId;
 use crate::limits::ARCHIVE_EVERY_MS;
 
 /// Keys that an archive is encrypted to. Each one adds 100 bytes to every object.
@@ -25,6 +26,38 @@ pub struct ArchiveSpec {
     /// Changes live.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub encrypt_to: Vec<String>,
+    /// A second archive, which gets the same WAL and backups. Changes live.
+    #[serde(skip_serializing_if = "SecondSpec::is_default")]
+    pub second: SecondSpec,
+}
+
+/// The section `[archive.second]` of the cluster document.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, default)]
+#[schemars(rename = "SecondArchiveSpec")]
+pub struct SecondSpec {
+    /// Where the second archive is, in the form of `archive.to`. Unset: there is none. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
+    /// Replaces `backup.keep_days` for the second archive. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_days: Option<u16>,
+    /// Replaces `backup.keep_weekly` for the second archive. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_weekly: Option<u16>,
+    /// Replaces `backup.keep_monthly` for the second archive. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_monthly: Option<u16>,
+    /// Replaces `backup.keep_yearly` for the second archive. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_yearly: Option<u16>,
+}
+
+impl SecondSpec {
+    /// Whether no setting is set.
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// The store that `archive.to` names.
@@ -78,7 +111,8 @@ impl fmt::Display for Bucket {
 
 impl Default for ArchiveSpec {
     fn default() -> Self {
-        Self { to: None, every_ms: ARCHIVE_EVERY_MS, encrypt_to: Vec::new() }
+        let (encrypt_to, second) = Default::default();
+        Self { to: None, every_ms: ARCHIVE_EVERY_MS, encrypt_to, second }
     }
 }
 
@@ -88,10 +122,31 @@ impl ArchiveSpec {
         *self == Self::default()
     }
 
+    /// Where one of the archives is; `None` if the cluster does not have it.
+    pub fn place(&self, id: ArchiveId) -> Option<&String> {
+        match id {
+            ArchiveId::First => self.to.as_ref(),
+            ArchiveId::Second => self.second.to.as_ref(),
+        }
+    }
+
+    /// The archives that the cluster has.
+    pub fn ids(&self) -> impl Iterator<Item = ArchiveId> + '_ {
+        ArchiveId::BOTH.into_iter().filter(|id| self.place(*id).is_some())
+    }
+
     /// Reports each wrong setting with its problem.
     pub(super) fn validate(&self, bad: &mut impl FnMut(&str, String)) {
         if let Some(Err(problem)) = self.to.as_deref().map(location) {
             bad("archive.to", problem);
+        }
+        match (self.to.as_deref().map(location), self.second.to.as_deref().map(location)) {
+            (_, Some(Err(problem))) => bad("archive.second.to", problem),
+            (None, Some(_)) => bad("archive.second.to", "set archive.to, too".to_owned()),
+            (Some(first), Some(second)) if first == second => {
+                bad("archive.second.to", "use another place than archive.to".to_owned());
+            }
+            _ => {}
         }
         if !(100..=3_600_000).contains(&self.every_ms) {
             bad("archive.every_ms", "use 100 to 3600000 milliseconds".to_owned());

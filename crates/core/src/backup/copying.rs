@@ -35,6 +35,9 @@ pub struct BackupFacts {
     /// the status's `damage`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub damaged: Vec<BadPage>,
+    /// The archive into which the node copies files of the other one now.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fills: Option<super::ArchiveId>,
 }
 
 /// The place of a damaged data page.

@@ -1,6 +1,6 @@
 //! The restore drill: when it is due, and whether it passed.
 
-use super::{BackupSpec, Coverage};
+use super::{ArchiveId, BackupSpec, Coverage};
 use crate::drill::{Check, Drill, Millis, Outcome, Record, Restored, Targets};
 use crate::human_readable::bytes;
 use crate::limits::{RESTORE_DRILL_FIRST_MS, RESTORE_DRILL_RETRY_MS};
@@ -30,8 +30,9 @@ pub enum Integrity {
     NotInstalled,
 }
 
-/// Whether the drill should run by itself now. `drills` are all recorded ones, oldest first.
+/// Whether the drill of an archive should run by itself now. `drills` are all recorded ones, oldest first.
 pub fn is_due<'a>(
+    id: ArchiveId,
     spec: &BackupSpec,
     coverage: &Coverage,
     mut drills: impl DoubleEndedIterator<Item = &'a Record>,
@@ -40,7 +41,7 @@ pub fn is_due<'a>(
     let (Some(period), Some(since)) = (spec.drill.period_ms(), coverage.since) else {
         return false;
     };
-    let next = match drills.rfind(|record| record.drill == Drill::Restore) {
+    let next = match drills.rfind(|record| record.drill == Drill::restoring(id)) {
         None => since + RESTORE_DRILL_FIRST_MS,
         Some(last) if last.outcome == Outcome::Passed => last.at + period,
         Some(last) => last.at + RESTORE_DRILL_RETRY_MS,
@@ -142,7 +143,9 @@ mod tests {
     fn the_drill_follows_the_first_backup_its_schedule_and_a_failure() {
         let coverage = Coverage { since: Some(DAY), ..Coverage::default() };
         let monthly = BackupSpec::default();
-        let due = |drills: &[Record], now| is_due(&monthly, &coverage, drills.iter(), now);
+        let due = |drills: &[Record], now| {
+            is_due(ArchiveId::First, &monthly, &coverage, drills.iter(), now)
+        };
         let other = [record(Drill::Switchover, DAY, Outcome::Passed)];
         assert!(!due(&other, DAY + 1000) && due(&other, DAY + RESTORE_DRILL_FIRST_MS));
         let passed = [record(Drill::Restore, 2 * DAY, Outcome::Passed)];
@@ -152,8 +155,8 @@ mod tests {
             assert!(!due(&last, 3 * DAY - 1) && due(&last, 3 * DAY));
         }
         let never = BackupSpec { drill: DrillSchedule::Never, ..BackupSpec::default() };
-        assert!(!is_due(&never, &coverage, other.iter(), 999 * DAY));
-        assert!(!is_due(&monthly, &Coverage::default(), other.iter(), 999 * DAY));
+        assert!(!is_due(ArchiveId::First, &never, &coverage, other.iter(), 999 * DAY));
+        assert!(!is_due(ArchiveId::First, &monthly, &Coverage::default(), other.iter(), 999 * DAY));
     }
 
     #[test]

@@ -3,9 +3,11 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{BackupId, Gap, time};
+use super::{ArchiveId, BackupId, Gap, time};
 use crate::document::{Document, Invalid};
-use crate::limits::{BACKUP_KEEP_DAYS, BACKUP_KEEP_DAYS_MAX, BACKUP_RATE_MB_MAX};
+use crate::limits::{
+    BACKUP_KEEP_DAYS, BACKUP_KEEP_DAYS_MAX, BACKUP_RATE_MB_MAX, BACKUP_THREADS_MAX,
+};
 use crate::state::WallMillis;
 use crate::{Lsn, NodeId, TimelineId};
 
@@ -21,12 +23,24 @@ pub struct BackupSpec {
     pub at: Option<String>,
     /// Any moment of so many days can be restored. Changes live.
     pub keep_days: u16,
+    /// The first backup of each of so many weeks is kept longer. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_weekly: Option<u16>,
+    /// The first backup of each of so many months is kept longer. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_monthly: Option<u16>,
+    /// The first backup of each of so many years is kept longer. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_yearly: Option<u16>,
     /// The node that copies. Unset: Quorate chooses one. Changes live.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<NodeId>,
     /// Megabytes a second that a backup reads at the most. Unset: no limit. Changes live.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_rate_mb: Option<u32>,
+    /// Threads that compress a backup. Unset: half of the node's cores, at most 8. Changes live.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub threads: Option<u8>,
     /// How often the restore drill runs by itself. Changes live.
     pub drill: DrillSchedule,
 }
@@ -94,8 +108,12 @@ impl Default for BackupSpec {
         Self {
             at: None,
             keep_days: BACKUP_KEEP_DAYS,
+            keep_weekly: None,
+            keep_monthly: None,
+            keep_yearly: None,
             from: None,
             max_rate_mb: None,
+            threads: None,
             drill: DrillSchedule::default(),
         }
     }
@@ -118,6 +136,23 @@ impl BackupSpec {
         let today = now / DAY_MS * DAY_MS + at * 60_000;
         let last = if today <= now { Some(today) } else { today.checked_sub(DAY_MS) };
         last.is_some_and(|last| newest.is_none_or(|id| id.unix_seconds() * 1000 < last))
+    }
+}
+
+impl Document {
+    /// The settings for backups, with the retention of one archive.
+    pub fn backup_in(&self, id: ArchiveId) -> BackupSpec {
+        let (spec, second) = (self.scheduled_backup(), &self.archive.second);
+        match id {
+            ArchiveId::First => spec,
+            ArchiveId::Second => BackupSpec {
+                keep_days: second.keep_days.unwrap_or(spec.keep_days),
+                keep_weekly: second.keep_weekly.or(spec.keep_weekly),
+                keep_monthly: second.keep_monthly.or(spec.keep_monthly),
+                keep_yearly: second.keep_yearly.or(spec.keep_yearly),
+                ..spec
+            },
+        }
     }
 }
 
@@ -145,8 +180,17 @@ pub(crate) fn validate(document: &Document, problems: &mut Vec<Invalid>) {
     if document.tier.is_some() && is_unset {
         bad("tier", "with a tier, backup.at and the targets cannot be null: omit them".to_owned());
     }
-    if !(1..=BACKUP_KEEP_DAYS_MAX).contains(&backup.keep_days) {
-        bad("backup.keep_days", format!("use 1 to {BACKUP_KEEP_DAYS_MAX} days"));
+    let days = [
+        ("backup.keep_days", Some(backup.keep_days)),
+        ("archive.second.keep_days", archive.second.keep_days),
+    ];
+    for (field, days) in days {
+        if days.is_some_and(|days| !(1..=BACKUP_KEEP_DAYS_MAX).contains(&days)) {
+            bad(field, format!("use 1 to {BACKUP_KEEP_DAYS_MAX} days"));
+        }
+    }
+    if backup.threads.is_some_and(|threads| !(1..=BACKUP_THREADS_MAX).contains(&threads)) {
+        bad("backup.threads", format!("use 1 to {BACKUP_THREADS_MAX} threads"));
     }
     if backup.max_rate_mb.is_some_and(|mb| !(1..=BACKUP_RATE_MB_MAX).contains(&mb)) {
         bad("backup.max_rate_mb", format!("use 1 to {BACKUP_RATE_MB_MAX} megabytes a second"));

@@ -18,6 +18,7 @@ use crate::{Lsn, Moment, NodeId, TimelineId};
 mod failures;
 mod foreign;
 mod parents;
+mod periods;
 mod seeds;
 
 const MB: u64 = 1 << 20;

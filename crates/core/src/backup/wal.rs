@@ -38,7 +38,7 @@ pub struct Wal {
 #[derive(Debug, Clone, Default)]
 struct Stored {
     is_whole: bool,
-    /// Begin and end of each piece. Of two that begin together, the longer one counts.
+    /// Begin and end of each piece. Several may begin together.
     pieces: BTreeSet<(u32, u32)>,
 }
 
@@ -221,10 +221,17 @@ impl Stored {
         self.chain().last().map_or(0, |(_, to)| u64::from(to))
     }
 
-    /// The pieces that follow each other from the segment's begin on.
+    /// The pieces that follow each other from the segment's begin on, and lead furthest. Two archives
+    /// that are read as one may have cut the segment at different bytes.
     fn chain(&self) -> impl Iterator<Item = (u32, u32)> + '_ {
-        let piece =
-            |from: u32| self.pieces.range((from, 0)..=(from, u32::MAX)).next_back().copied();
+        // By a piece's begin: how far it leads, and its own end.
+        let mut best: BTreeMap<u32, (u32, u32)> = BTreeMap::new();
+        for (from, to) in self.pieces.iter().rev() {
+            let way = (best.get(to).map_or(*to, |(reach, _)| *reach), *to);
+            let known = best.entry(*from).or_insert(way);
+            *known = way.max(*known);
+        }
+        let piece = move |from: u32| best.get(&from).map(|(_, to)| (from, *to));
         std::iter::successors(piece(0), move |(_, to)| piece(*to))
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Scene, of_rule};
 use crate::alert::Rule;
-use crate::backup::Archived;
+use crate::backup::{ArchiveId, Archived};
 use crate::document::Document;
 use crate::drill::LastRestore;
 use crate::finding::{Finding, Severity};
@@ -16,25 +16,40 @@ const AREA: &str = "backups";
 
 pub(super) fn find(scene: &Scene<'_>, all: &mut Vec<Finding>) {
     for (node, status) in scene.statuses() {
-        if let Some(sentence) = unarchived(status).or_else(|| lacks_wal(status, &scene.document)) {
-            all.push(of_rule(AREA, Rule::ArchiveBehind, sentence).about(node));
-        } else if let Some(sentence) = failing(status) {
-            let finding = Finding::new(AREA, "archive-failing", sentence).about(node);
-            all.push(finding.severity(Severity::Info));
+        for id in ArchiveId::BOTH {
+            let archived = status.writer.as_ref().and_then(|writer| writer.archive(id).archived);
+            let own = unarchived(status).filter(|_| id == ArchiveId::First);
+            let behind = own.or_else(|| lacks_wal(archived.as_ref()?, &scene.document));
+            if let Some(sentence) = behind {
+                all.push(of_archive(id, of_rule(AREA, Rule::ArchiveBehind, sentence).about(node)));
+            } else if let Some(error) = archived.and_then(|archived| archived.error) {
+                let sentence = format!("{node} cannot archive new WAL now: {error}");
+                let finding = Finding::new(AREA, "archive-failing", sentence).about(node);
+                all.push(of_archive(id, finding.severity(Severity::Info)));
+            }
         }
     }
     if scene.document.archive.to.is_none() {
         return;
     }
-    if let Some(drill) = LastRestore::of(scene.view.state.valid_drills()).filter(|d| !d.passed) {
-        let sentence = format!("the restore drill {}", drill.sentence);
-        all.push(of_rule(AREA, Rule::RestoreFailed, sentence).critical());
+    for id in scene.document.archive.ids() {
+        let drill = LastRestore::of(id, scene.view.state.valid_drills()).filter(|d| !d.passed);
+        let failed = drill.map(|drill| {
+            let sentence = format!("the restore drill {}", drill.sentence);
+            of_rule(AREA, Rule::RestoreFailed, sentence).critical()
+        });
+        let conflict = scene.writer.and_then(|(_, writer)| writer.archive(id).folder?.conflict);
+        let conflict = conflict.map(|it| of_rule(AREA, Rule::ArchiveConflict, it).critical());
+        let found = [failed, conflict, missing_backup(scene, id)].into_iter().flatten();
+        all.extend(found.map(|finding| of_archive(id, finding)));
     }
-    if let Some(sentence) = scene.writer.and_then(|(_, w)| w.folder.as_ref()?.conflict.as_ref()) {
-        all.push(of_rule(AREA, Rule::ArchiveConflict, sentence).critical());
-    }
-    all.extend(missing_backup(scene));
     all.extend(unscheduled(scene));
+}
+
+/// Gives a finding about the second archive a subject of its own, and so an alert of its own.
+fn of_archive(id: ArchiveId, finding: Finding) -> Finding {
+    let subject = id.subject(&finding.subject);
+    Finding { sentence: id.label(&finding.sentence), subject, ..finding }
 }
 
 /// An operator may start backups by a schedule of their own. So this is a warning only once the
@@ -53,15 +68,16 @@ fn unscheduled(scene: &Scene<'_>) -> Option<Finding> {
     Some(finding.severity(if is_old { Severity::Warning } else { Severity::Info }))
 }
 
-fn missing_backup(scene: &Scene<'_>) -> Option<Finding> {
-    let (_, report) = scene.writer?;
+fn missing_backup(scene: &Scene<'_>, id: ArchiveId) -> Option<Finding> {
+    let report = scene.writer?.1.archive(id);
     let finding = |sentence| of_rule(AREA, Rule::BackupMissing, sentence);
     if let Some(loss) = report.archived.as_ref().and_then(Archived::loss) {
         return Some(finding(loss).critical());
     }
     let coverage = report.coverage?;
     let missing = coverage.missing(&scene.document.scheduled_backup(), scene.knowledge.at)?;
-    let is_running = scene.statuses().any(|(_, status)| status.copying.is_some());
+    let is_running =
+        scene.statuses().any(|(_, it)| it.copying.is_some() || it.backups.fills == Some(id));
     match (coverage.since, is_running) {
         // The backup of a large database takes hours.
         (Some(_), true) => None,
@@ -89,15 +105,8 @@ fn unarchived(status: &NodeStatus) -> Option<String> {
     Some(format!("on {}, {waits} for {}; {why}", status.node, seconds(oldest)))
 }
 
-/// The sentence if the writer's last attempt to archive has failed.
-fn failing(status: &NodeStatus) -> Option<String> {
-    let error = status.writer.as_ref()?.archived.as_ref()?.error.as_ref()?;
-    Some(format!("{} cannot archive new WAL now: {error}", status.node))
-}
-
 /// The sentence if the cluster's own archive lags by more than its interval plus `ARCHIVE_LATE`.
-fn lacks_wal(status: &NodeStatus, document: &Document) -> Option<String> {
-    let archived = status.writer.as_ref()?.archived.as_ref()?;
+fn lacks_wal(archived: &Archived, document: &Document) -> Option<String> {
     let late = Duration::from_millis(archived.since_ms);
     let why = archived.error.as_deref().unwrap_or("the archive is too slow, or does not answer");
     // WAL that was given up after a short outage is missing all the same.

@@ -4,6 +4,7 @@
 //! refute a claim, but only a recent report can confirm it.
 
 use super::{Knowledge, Scene, recent, replay, writer, zones};
+use crate::backup::{ArchiveReport, ArchiveSpec};
 use crate::because::list;
 use crate::candidates::candidates;
 use crate::claim::{ARCHIVE, CLIENTS, COMMITS, Claim, TAKEOVER, Verdict, ZONES};
@@ -33,7 +34,7 @@ pub fn claims(knowledge: Knowledge<'_>, findings: &[Finding]) -> Vec<Claim> {
         (CLIENTS, Some(clients(scene, writer, findings))),
         (TAKEOVER, takeover(scene, writer)),
         (ZONES, zones(scene)),
-        (ARCHIVE, scene.document.archive.to.as_ref().map(|_| archive(report, findings))),
+        (ARCHIVE, archives(&scene.document.archive, report, findings)),
     ];
     judged.into_iter().filter_map(|(id, judgement)| Some(claim(id, judgement?))).collect()
 }
@@ -134,11 +135,21 @@ fn zones(scene: &Scene<'_>) -> Option<Judgement> {
     })
 }
 
-fn archive(report: &WriterStatus, findings: &[Finding]) -> Judgement {
+/// The first judgement of an archive that is no confirmation, or else that of the first archive.
+fn archives(spec: &ArchiveSpec, report: &WriterStatus, findings: &[Finding]) -> Option<Judgement> {
+    spec.to.as_ref()?;
     let refuting = ["backup-missing", "archive-conflict", "restore-failed", "archive-behind"];
     if let Some(finding) = find(findings, &refuting) {
-        return refuted(&finding.sentence);
+        return Some(refuted(&finding.sentence));
     }
+    let judged = spec.ids().map(|id| {
+        let (verdict, evidence) = archive(&report.archive(id));
+        (verdict, id.label(evidence))
+    });
+    judged.min_by_key(|(verdict, _)| *verdict == Verdict::Confirmed)
+}
+
+fn archive(report: &ArchiveReport) -> Judgement {
     let Some(archived) = report.archived.as_ref() else {
         return unknown("the writer has not reached the archive yet");
     };

@@ -86,10 +86,12 @@ impl ArchiveState {
 }
 
 impl Left {
-    /// Whether this is about the folder that the cluster uses now.
+    /// Whether this is about a folder that the cluster uses now. A copy of a cluster then stays out of both
+    /// archives.
     pub fn applies(&self, state: &State) -> bool {
-        let to = state.documents.back().and_then(|v| v.document.archive.to.as_ref());
-        to == Some(&self.to) && self.folder == state.archive_folder()
+        let spec = state.documents.back().map(|version| &version.document.archive);
+        let is_used = spec.is_some_and(|it| it.ids().any(|id| it.place(id) == Some(&self.to)));
+        is_used && self.folder == state.archive_folder()
     }
 
     /// The problem and its remedy.

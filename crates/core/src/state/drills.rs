@@ -3,6 +3,7 @@
 use super::{Applied, State, WallMillis};
 use crate::NodeId;
 use crate::authority::Phase;
+use crate::backup::ArchiveId;
 use crate::because::Because;
 use crate::drill::{Drill, Record, Running};
 use crate::limits::DRILLS_MAX;
@@ -10,14 +11,21 @@ use crate::limits::DRILLS_MAX;
 impl State {
     /// The recorded drills, oldest first, without those that restored from an earlier archive.
     pub fn valid_drills(&self) -> impl DoubleEndedIterator<Item = &Record> {
-        let newer = self.documents.iter().skip(1);
-        let changes = self.documents.iter().zip(newer);
-        let mut changes = changes.filter(|(a, b)| a.document.archive.to != b.document.archive.to);
+        let [first, second] = ArchiveId::BOTH.map(|id| self.archive_since(id));
+        self.drills.iter().filter(move |record| match record.drill.archive() {
+            None => true,
+            Some(ArchiveId::First) => record.at >= first,
+            Some(ArchiveId::Second) => record.at >= second,
+        })
+    }
+
+    /// When an archive last got another place or folder.
+    fn archive_since(&self, id: ArchiveId) -> WallMillis {
+        let changes = self.documents.iter().zip(self.documents.iter().skip(1));
+        let mut changes =
+            changes.filter(|(a, b)| a.document.archive.place(id) != b.document.archive.place(id));
         let since = changes.next_back().map_or(0, |(_, changed)| changed.at);
-        let since = since.max(self.archive.moved.as_ref().map_or(0, |moved| moved.at));
-        self.drills
-            .iter()
-            .filter(move |record| record.drill != Drill::Restore || record.at >= since)
+        since.max(self.archive.moved.as_ref().map_or(0, |moved| moved.at))
     }
 
     /// Checks whether a drill may begin now.

@@ -10,7 +10,8 @@ use crate::document::Document;
 
 /// What describes a cluster's own nodes, its commit rule and its archive's place. `State::apply` uses
 /// this list, so a change for a setting that exists needs a storage format.
-const OWN: [&str; 25] = [
+const OWN: [&str; 26] = [
+    "archive.second",
     "archive.to",
     "attested",
     "backup.from",

@@ -11,15 +11,17 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use consumers::{Consumers, compare, on_writer};
 use serde_json::{Value, json};
 use writing::{Ids, Writing};
 
+use crate::faulty_bucket::FaultyBucket;
 use crate::tables::Application;
 use crate::workload::sql_through;
-use crate::{Cluster, limits, local, postgres, process};
+use crate::{Cluster, limits, local, postgres, process, seaweed};
 
 /// The name of the stream and of the quorum table.
 const NAME: &str = "receipts";
@@ -31,6 +33,12 @@ const CREATE: &str =
 const ROWS: &str = "SELECT id FROM features.receipts";
 /// The reason of the only gap that may happen: a node gives WAL up while its disk is full.
 const GAP_OF_FULL_DISK: &str = "lacks WAL that the slot needs";
+
+const SECOND_ENV: &str = "second-archive.env";
+/// Of a thousand requests to the bucket, so many meet a fault.
+const BUCKET_FAULTS_PERMILLE: usize = 100;
+/// How long the bucket may take to catch up. A stalled request alone costs half a minute.
+const BUCKET_WAIT: Duration = Duration::from_secs(300);
 
 /// `quorate stream read`, which ends with its owner.
 struct Consumer(Child);
@@ -56,11 +64,14 @@ pub(super) struct Features {
     /// Whether a full disk has cost slots in this round.
     has_lost_slots: bool,
     restores: usize,
+    /// The second archive.
+    bucket: Option<FaultyBucket>,
 }
 
 impl Features {
-    /// Switches all features on in a cluster that was built with quorum tables.
-    pub(super) fn start(cluster: &Cluster) -> Result<Self> {
+    /// Switches all features on in a cluster that was built with quorum tables. `bucket` is the seed for
+    /// the faults of a second archive.
+    pub(super) fn start(cluster: &Cluster, bucket: Option<u64>) -> Result<Self> {
         let run = |args: &[&str]| cluster.command_until_done("n1", args);
         let (login, gateway) = (cluster.login().clone(), cluster.node("n1")?.gateway());
         sql_through(&login, gateway, CREATE)?;
@@ -68,6 +79,12 @@ impl Features {
         std::fs::create_dir(&archive)?;
         run(&["config", "set", "archive.to", &archive.to_string_lossy()])?;
         run(&["backup"])?;
+        let bucket = bucket.map(FaultyBucket::start).transpose()?;
+        if let Some(bucket) = &bucket {
+            give_credentials(cluster, bucket)?;
+            run(&["config", "set", "archive.second.to", seaweed::TO])?;
+            bucket.spoil(BUCKET_FAULTS_PERMILLE);
+        }
         let of = ["--database", "postgres", "--owner", "attack", "--tables", TABLE];
         run(&[&["stream", "create", NAME][..], &of].concat())?;
         let application = Arc::new(Application::start(cluster)?);
@@ -92,6 +109,7 @@ impl Features {
             seen: BTreeSet::new(),
             has_lost_slots: false,
             restores: 0,
+            bucket,
         })
     }
 
@@ -107,7 +125,11 @@ impl Features {
             ("the quorum table", self.check_items(cluster)),
             ("a restore", self.check_restore(cluster)),
         ];
-        for (what, checked) in checks {
+        let bucket = self
+            .bucket
+            .as_ref()
+            .map(|bucket| ("a restore from the bucket", self.check_bucket(cluster, bucket)));
+        for (what, checked) in checks.into_iter().chain(bucket) {
             match checked {
                 Ok(count) => eprintln!("{what} has all {count} acknowledged writes"),
                 Err(error) => trouble.push(format!("{what}: {error:#}")),
@@ -205,22 +227,66 @@ impl Features {
 
     /// Restores to this moment, through all the round's timelines.
     fn check_restore(&mut self, cluster: &Cluster) -> Result<usize> {
-        let wanted = self.rows.acknowledged()?;
         self.restores += 1;
-        let point = format!("round-{}", self.restores);
-        cluster.command_until_done("n1", &["backup", "point", &point])?;
-        let into = cluster.dir().join(&point);
-        let restore = ["restore", "--to", &point, "--into", &into.to_string_lossy()];
-        let rows = cluster.command("n1", &restore).and_then(|answer| {
-            local::query(answer["socket_dir"].as_str().context("no socket")?.as_ref(), ROWS)
-        });
-        process::kill_below(&into);
-        let _ = std::fs::remove_dir_all(&into);
-        let restored = ids(rows?);
-        let lost: Vec<_> = wanted.difference(&restored).collect();
-        ensure!(lost.is_empty(), "it lacks the rows {lost:?}");
-        Ok(wanted.len())
+        let (wanted, point, _) = self.point(cluster, "round")?;
+        restore(cluster, &point, &[], &wanted)
     }
+
+    /// Restores all that the writer reports as stored in the bucket, whose faults go on. Then takes a backup,
+    /// which travels there during the next round.
+    fn check_bucket(&self, cluster: &Cluster, bucket: &FaultyBucket) -> Result<usize> {
+        give_credentials(cluster, bucket)?;
+        let (wanted, point, position) = self.point(cluster, "bucket")?;
+        cluster.wait_until(BUCKET_WAIT, "the bucket has a backup and all WAL", || {
+            let second = cluster.command("n1", &["backup", "list", "--second"]).ok()?;
+            let span = second["restorable"]["spans"].as_array()?.last()?;
+            (lsn(&span["until"])? >= position && lsn(&second["archived"]["end"])? >= position)
+                .then_some(())
+        })?;
+        eprintln!("{} requests to the bucket have met a fault", bucket.faults());
+        let restored = restore(cluster, &point, &["--second"], &wanted)?;
+        cluster.command_until_done("n1", &["backup"]).map(|_| restored)
+    }
+
+    /// Makes a restore point. Returns the rows that it must have, its name and its position.
+    fn point(&self, cluster: &Cluster, kind: &str) -> Result<(Ids, String, u64)> {
+        let (wanted, name) = (self.rows.acknowledged()?, format!("{kind}-{}", self.restores));
+        let made = cluster.command_until_done("n1", &["backup", "point", &name])?;
+        Ok((wanted, name, lsn(&made["position"]).context("no position")?))
+    }
+}
+
+/// With a second archive, a restore without options would take what the first lacks from there.
+fn restore(cluster: &Cluster, point: &str, options: &[&str], wanted: &Ids) -> Result<usize> {
+    let (into, first) = (cluster.dir().join(point), cluster.dir().join("archive"));
+    let [into_text, first] = [&into, &first].map(|path| path.to_string_lossy());
+    let has_second = cluster.node("n1")?.dir().join(SECOND_ENV).exists();
+    let alone = ["--archive", &first];
+    let options = if has_second && options.is_empty() { &alone } else { options };
+    let restore = [&["restore", "--to", point, "--into", &into_text], options].concat();
+    let rows = cluster.command("n1", &restore).and_then(|answer| {
+        local::query(answer["socket_dir"].as_str().context("no socket")?.as_ref(), ROWS)
+    });
+    process::kill_below(&into);
+    let _ = std::fs::remove_dir_all(&into);
+    let restored = ids(rows?);
+    let lost: Vec<_> = wanted.difference(&restored).collect();
+    ensure!(lost.is_empty(), "it lacks the rows {lost:?}");
+    Ok(wanted.len())
+}
+
+/// A node that has lost its disk needs them again.
+fn give_credentials(cluster: &Cluster, bucket: &FaultyBucket) -> Result<()> {
+    let missing =
+        cluster.nodes().iter().map(|node| node.dir().join(SECOND_ENV)).filter(|it| !it.exists());
+    missing.into_iter().try_for_each(|file| seaweed::write_env(&file, &bucket.env()))
+}
+
+fn lsn(value: &Value) -> Option<u64> {
+    let Some((high, low)) = value.as_str().and_then(|text| text.split_once('/')) else {
+        return value.as_u64();
+    };
+    Some(u64::from_str_radix(high, 16).ok()? << 32 | u64::from_str_radix(low, 16).ok()?)
 }
 
 fn ids(rows: local::Rows) -> Ids {

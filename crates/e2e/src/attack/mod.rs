@@ -65,6 +65,8 @@ pub struct Attack {
     pub settings: Vec<(String, String)>,
     /// Whether backups, a stream, a follower and a quorum table are in use, and checked.
     pub with_features: bool,
+    /// Whether those backups also go to a second archive, in a bucket with faults.
+    pub with_bucket: bool,
     /// Whether a batch job rewrites a table that exceeds the buffers.
     pub with_data: bool,
     /// Whether the workloads' database is a lived-in one.
@@ -132,7 +134,8 @@ impl Attack {
                 for (setting, value) in &self.settings {
                     new.command_until_done("n1", &["config", "set", setting, value])?;
                 }
-                features = self.with_features.then(|| Features::start(new)).transpose()?;
+                let bucket = self.with_bucket.then_some(self.seed + number as u64);
+                features = self.with_features.then(|| Features::start(new, bucket)).transpose()?;
             }
             let cluster = cluster.as_mut().context("a cluster was made")?;
             let plan = self.plan(cluster, number, left);

@@ -1,12 +1,12 @@
 //! A backlog of WAL, which goes to a bucket several segments at once.
 
 use anyhow::{Context, Result, ensure};
+use quorate_e2e::seaweed::{Seaweed, TO};
 use quorate_e2e::{Cluster, Scenario, limits, local};
 
 use crate::backup_stores::emulators::write_env;
 use crate::backups::{PRECIOUS, ROWS, restore, write};
 use crate::common::ask;
-use crate::seaweed::{Seaweed, TO};
 
 #[test]
 #[ignore = "long, seaweedfs"]

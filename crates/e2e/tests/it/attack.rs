@@ -98,6 +98,7 @@ fn attack_on_real_disks(nemeses: &[Nemesis], seconds: u64, without_fsync: bool) 
         without_fsync,
         settings: Vec::new(),
         with_features: false,
+        with_bucket: false,
         drivers: Vec::new(),
         with_data: false,
         lived_in: false,

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
+use quorate_e2e::seaweed::{Seaweed, TO};
 use quorate_e2e::workload::{Options, sql_through};
 use quorate_e2e::{Cluster, Scenario, check, limits, local, postgres};
 
@@ -12,7 +13,6 @@ use crate::backup_stores::emulators::{keygen, write_env};
 use crate::backups::{PRECIOUS, ROWS, archive, now, through, write};
 use crate::common::{flows, patient, settle};
 use crate::restore_targets::{refusal, value};
-use crate::seaweed::{Seaweed, TO};
 
 fn text(path: &Path) -> Result<&str> {
     path.to_str().context("a path of /tmp is text")

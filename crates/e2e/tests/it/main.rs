@@ -86,7 +86,7 @@ mod restore_targets;
 mod sabotage;
 mod scenarios;
 mod scrub;
-mod seaweed;
+mod second_archive;
 mod shards;
 mod sizing;
 mod slots;

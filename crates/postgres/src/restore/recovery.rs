@@ -328,6 +328,8 @@ pub(crate) fn configure(
     let last_record = setup.last_record.to_string();
     let mut lines: Vec<(&str, &str)> = [&APART[..], &NO_JOBS].concat();
     lines.extend(FileSystems::of(&options.data_dir).map(|_| SYNCFS));
+    // A login trigger that writes would keep every client out of this read-only server.
+    lines.extend((options.install.major() >= 17).then_some(("event_triggers", "off")));
     let (former, own) = (
         read(&options.data_dir.join(conf::FILE)).unwrap_or_default(),
         options.run_dir.to_string_lossy(),

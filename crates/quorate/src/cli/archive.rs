@@ -3,33 +3,33 @@
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use quorate_agent::node::wall_millis;
-use quorate_api::backups::FlushArchive;
-use quorate_api::status::ClusterStatus;
 use quorate_backup::limits::OUTAGE_MAX;
-use quorate_backup::{Access, Catalog, Complete, ENV_FILE, Error, Follow, Patience, Store};
-use quorate_core::TimelineId;
-use quorate_core::backup::location;
-use quorate_core::visible;
+use quorate_backup::{Access, Catalog, ENV_FILE, Error, Follow, Pair, Patience, Store, env_file};
+use quorate_core::backup::{ArchiveId, Listing, Reasons, location, reasons};
+use quorate_core::{Lsn, TimelineId, visible};
 use quorate_server::config::with_hint;
-use quorate_wal::Time;
 
 pub(super) use self::succession::{Located, Superseded, locate};
-use super::{Global, api_client, config, operate};
+use super::Global;
 
+mod own;
 mod succession;
 
 /// Which archive a command reads.
-#[derive(Debug, Clone, clap::Args)]
+#[derive(Debug, Clone, Default, clap::Args)]
 pub struct ArchiveArgs {
     /// Read this archive, and ask no cluster: the value of archive.to, such as /mnt/backups or
     /// s3://acme/shop. Add the cluster's folder if several clusters archive there. Default: the
     /// archive of this host's cluster.
     #[arg(long, value_name = "DIR|URL")]
     pub archive: Option<PathBuf>,
+    /// Read only the cluster's second archive. With --archive: use the credentials in
+    /// second-archive.env.
+    #[arg(long)]
+    pub second: bool,
     /// The file with the secret key (from age-keygen) of an encrypted archive. Default: the file
     /// that QUORATE_ARCHIVE_KEY_FILE names in archive.env or in the environment.
     #[arg(long, value_name = "FILE")]
@@ -44,6 +44,8 @@ pub(super) struct Opened {
     pub(super) to: String,
     /// The folder's name there.
     pub(super) folder: String,
+    /// Which archives are read, in words, if there was a choice.
+    pub(super) choice: Option<String>,
 }
 
 /// How this host reaches archives.
@@ -51,14 +53,41 @@ pub(super) fn access(global: &Global, key_file: Option<PathBuf>) -> Access {
     Access { env_file: Some(global.dir().join(ENV_FILE)), key_file, encrypt_to: Vec::new() }
 }
 
-/// Opens the named archive, or that of this host's cluster. Follows `timeline`, or else the
+impl ArchiveArgs {
+    /// How this host reaches one of a cluster's archives.
+    pub(super) fn access(&self, global: &Global, id: ArchiveId) -> Access {
+        Access {
+            env_file: Some(global.dir().join(env_file(id))),
+            ..access(global, self.key_file.clone())
+        }
+    }
+
+    pub(super) fn id(&self) -> ArchiveId {
+        ArchiveId::of(self.second)
+    }
+}
+
+/// Opens the named archive, or those of this host's cluster as one. Follows `timeline`, or else the
 /// cluster's own history, or else the newest.
 pub(super) async fn open(
     global: &Global,
     args: &ArchiveArgs,
     timeline: Option<TimelineId>,
 ) -> Result<Opened> {
-    let access = access(global, args.key_file.clone());
+    if args.archive.is_some() || args.second {
+        return open_alone(global, args, timeline).await;
+    }
+    let opened = Box::pin(own::open(global, args, &ArchiveId::BOTH, timeline.is_none())).await?;
+    opened.on_timeline(timeline).await
+}
+
+/// The same, but takes no file from another archive.
+pub(super) async fn open_alone(
+    global: &Global,
+    args: &ArchiveArgs,
+    timeline: Option<TimelineId>,
+) -> Result<Opened> {
+    let access = args.access(global, args.id());
     let opened = match &args.archive {
         Some(archive) => {
             let Located { to, folder, superseded, notes, .. } = locate(archive, &access).await?;
@@ -67,7 +96,7 @@ pub(super) async fn open(
             }
             read(to, &folder, &access).await?
         }
-        None => of_cluster(global, &access, timeline.is_none()).await?,
+        None => Box::pin(own::open(global, args, &[args.id()], timeline.is_none())).await?,
     };
     opened.on_timeline(timeline).await
 }
@@ -86,21 +115,67 @@ impl Opened {
         Ok(opened)
     }
 
+    /// Lets its requests wait out an outage.
+    pub(super) fn patient(self) -> Self {
+        Self { store: Patience::new(OUTAGE_MAX, print_wait).with(&self.store), ..self }
+    }
+
+    /// Adds another archive of the same cluster for the files that this one cannot deliver. Both come from
+    /// [`read_quickly`].
+    pub(super) async fn with_fallback(self, other: Self) -> Result<Self> {
+        let (ours, theirs) = (&self.catalog.listing, &other.catalog.listing);
+        let (first, second) = (self.store.place(""), other.store.place(""));
+        let leads_to = |a: &Listing, b: &Listing| {
+            let ancestors = a.lineage.forks.starts_with(&b.lineage.forks);
+            ancestors && a.lineage.holds(b.lineage.timeline, Lsn(0))
+        };
+        if ours.record != theirs.record || !(leads_to(ours, theirs) || leads_to(theirs, ours)) {
+            bail!(
+                "{first} and {second} have different histories: name only one of them with --archive"
+            );
+        }
+        let note = |text: &str| print_wait(Some(text));
+        let pair =
+            Pair::new([self.store, other.store], || Patience::new(OUTAGE_MAX, print_wait), note);
+        let store: Arc<dyn Store> = Arc::new(pair);
+        let catalog = apart(&store, |store| quorate_backup::catalog(&**store)).await?;
+        let choice = Some(format!("{first}, and {second} for missing or damaged files"));
+        Ok(Self { store, catalog, choice, ..self })
+    }
+
+    /// Why its backups stay, by the newest cluster document that it has. None if this host cannot read that.
+    pub(super) async fn reasons(&self, args: &ArchiveArgs) -> Result<Reasons> {
+        let (listing, to, is_second) = (self.catalog.listing.clone(), self.to.clone(), args.second);
+        apart(&self.store, move |store| {
+            let Some(Ok(newest)) = quorate_backup::documents(&**store)?.next() else {
+                return Ok(Reasons::new());
+            };
+            let second =
+                newest.document.archive.second.to.as_deref().map(|it| it.trim_end_matches('/'));
+            let spec = newest.document.backup_in(ArchiveId::of(is_second || second == Some(&to)));
+            Ok(reasons(&listing, &spec, wall_millis()))
+        })
+        .await
+    }
+
     /// Follows another history.
     pub(super) async fn following(self, follow: Follow) -> Result<Self> {
-        let Self { store, catalog, to, folder } = self;
-        let catalog = apart(&store, move |store| catalog.following(&**store, follow)).await?;
-        Ok(Self { store, catalog, to, folder })
+        let catalog = self.catalog;
+        let catalog = apart(&self.store, move |store| catalog.following(&**store, follow)).await?;
+        Ok(Self { catalog, ..self })
     }
 }
 
 /// Opens one folder, and follows its newest history.
 pub(super) async fn read(to: String, folder: &str, access: &Access) -> Result<Opened> {
+    Ok(read_quickly(to, folder, access).await?.patient())
+}
+
+/// The same with a store that waits out no error, so that a wrong endpoint is reported at once.
+pub(super) async fn read_quickly(to: String, folder: &str, access: &Access) -> Result<Opened> {
     let store = quorate_backup::open(&to, folder, access).map_err(|e| failed(e.into()))?;
     let catalog = apart(&store, |store| quorate_backup::catalog(&**store)).await?;
-    // Only now, so that a wrong endpoint is reported at once.
-    let store = Patience::new(OUTAGE_MAX, print_wait).with(&store);
-    Ok(Opened { store, catalog, to, folder: folder.to_owned() })
+    Ok(Opened { store, catalog, to, folder: folder.to_owned(), choice: None })
 }
 
 /// Prints why a transfer waits, or that it goes on, in place of the line of progress.
@@ -108,11 +183,6 @@ pub(super) fn print_wait(why: Option<&str>) {
     let erase = if std::io::stderr().is_terminal() { "\r\x1b[K" } else { "" };
     eprintln!("{erase}note: {}", visible::lines(why.unwrap_or("the archive answers again")));
 }
-
-/// How long a network file system may show a directory as it was before: NFS, up to a minute.
-const STALE_MAX: Duration = Duration::from_secs(70);
-/// Pause between two looks.
-const STALE_LOOK: Duration = Duration::from_secs(1);
 
 /// A location as `archive.to` has it: a URL or an absolute path, without a slash at its end.
 pub(super) fn normal(archive: &Path) -> Result<String> {
@@ -136,70 +206,14 @@ fn parts(archive: &str) -> Result<(String, String)> {
     Ok((if to.is_empty() { "/" } else { to }.to_owned(), folder.to_owned()))
 }
 
-/// The archive of this host's cluster, with all that was committed until now.
-async fn of_cluster(global: &Global, access: &Access, needs_own: bool) -> Result<Opened> {
-    let hint = "without a running node, name the archive, such as --archive /mnt/backups";
-    let document = config::current(global).await.context(hint)?.document;
-    let to = document.archive.to.clone().context(
-        "the cluster has no archive: set archive.to in the cluster document (`quorate config edit`)",
-    )?;
-    if operate::fetch_status(global).await?.led_by_other().is_some() {
-        bail!("this cluster archives only while it leads: name a cluster's folder with --archive");
-    }
-    let complete = flush(global).await;
-    let (status, began) = (operate::fetch_status(global).await?, Instant::now());
-    if let Some(why) = status.backups.as_ref().and_then(|standing| standing.left.as_ref()) {
-        bail!("{why}. To read that folder all the same, name it with --archive");
-    }
-    loop {
-        let Opened { store, catalog, to, folder } =
-            read(to.clone(), folder_of(&status), access).await?;
-        let authority = status.authority.clone();
-        let mut catalog = apart(&store, move |s| catalog.of_cluster(&**s, &authority)).await?;
-        let own = catalog.listing.lineage.timeline;
-        let is_late = complete.is_some_and(|all| catalog.listing.wal.newest(own) < Some(all.end));
-        if is_late && began.elapsed() < STALE_MAX {
-            tokio::time::sleep(STALE_LOOK).await;
-            continue;
-        }
-        let is_given_up = status.authority.replacement.is_some_and(|new| own < new.timeline);
-        let is_foreign = catalog.follow == Follow::Newest && !catalog.listing.backups.is_empty();
-        if needs_own && (is_given_up || is_foreign) {
-            bail!(
-                "the archive has no WAL of the cluster's present history: see `quorate backup \
-                 list`, and choose another history with --timeline"
-            );
-        }
-        catalog.complete = complete.or(catalog.complete);
-        return Ok(Opened { store, catalog, to, folder });
-    }
-}
-
-/// The name of a cluster's folder below `archive.to`.
-fn folder_of(status: &ClusterStatus) -> &str {
-    let folder = status.backups.as_ref().and_then(|standing| standing.folder.as_ref());
-    folder.unwrap_or(&status.cluster_id)
-}
-
-/// Lets the writer archive all that is committed.
-async fn flush(global: &Global) -> Option<Complete> {
-    let until = Time::from_millis(wall_millis());
-    match api_client::call::<FlushArchive>(global, ()).await {
-        Ok(flushed) => Some(Complete { until, end: flushed.archived }),
-        Err(why) => {
-            eprintln!("note: {why:#}");
-            None
-        }
-    }
-}
-
 /// Runs work that may block as long as the archive does.
 pub(super) async fn apart<T: Send + 'static>(
     store: &Arc<dyn Store>,
     work: impl FnOnce(&Arc<dyn Store>) -> Result<T, Error> + Send + 'static,
 ) -> Result<T> {
     let store = Arc::clone(store);
-    tokio::task::spawn_blocking(move || work(&store)).await?.map_err(failed)
+    // The runtime would wait at its end for a blocking task, and so for an archive that hangs.
+    quorate_backup::apart(move || work(&store)).await.map_err(failed)
 }
 
 /// An error of the archive with its reason, and what to do.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 use quorate_api::backups::{
     BackupKeepRequest, CreateRestorePoint, ExpireBackups, ExpireRequest, Expired, KeepBackup,
-    Removed, RestorePointRequest,
+    Removed, RestorePointRequest, Staying,
 };
 use quorate_core::backup::{BackupId, parse_time};
 use quorate_core::human_readable::clock;
@@ -28,6 +28,9 @@ pub enum BackupCommand {
         /// there.
         #[arg(long, value_name = "DIR|URL")]
         archive: Option<PathBuf>,
+        /// Show only the second archive. With --archive: use the credentials in second-archive.env.
+        #[arg(long)]
+        second: bool,
     },
     /// Check every byte of a backup and of the WAL after it, and that no WAL is missing. The check
     /// needs no disk space.
@@ -45,9 +48,12 @@ pub enum BackupCommand {
     /// Remove expired files: the backups and the WAL that no restore needs. Quorate also removes
     /// expired files daily.
     Expire {
-        /// Only list the backups and the WAL that the command would remove.
+        /// Only list what the command would remove, and why each other backup stays.
         #[arg(long)]
         dry_run: bool,
+        /// Apply to the second archive, and not to the first.
+        #[arg(long)]
+        second: bool,
     },
     /// Keep a backup for longer than backup.keep_days.
     Keep {
@@ -82,7 +88,9 @@ pub(crate) async fn backup(
     match command {
         None => take::take(global, full).await,
         Some(BackupCommand::NewFolder) => super::recover::new_folder(global).await,
-        Some(BackupCommand::List { archive }) => list::list(global, archive).await,
+        Some(BackupCommand::List { archive, second }) => {
+            list::list(global, &archive::ArchiveArgs { archive, second, key_file: None }).await
+        }
         Some(BackupCommand::Verify { backup, archive }) => {
             verify::verify(global, backup, &archive).await
         }
@@ -92,9 +100,10 @@ pub(crate) async fn backup(
             })
             .await
         }
-        Some(BackupCommand::Expire { dry_run }) => {
+        Some(BackupCommand::Expire { dry_run, second }) => {
             let text = |expired| removals(&expired, dry_run);
-            api_client::print::<ExpireBackups>(global, ExpireRequest { dry_run }, text).await
+            api_client::print::<ExpireBackups>(global, ExpireRequest { dry_run, second }, text)
+                .await
         }
         Some(BackupCommand::Keep { backup, because, until }) => {
             let request = BackupKeepRequest { backup, because: Some(because), until };
@@ -117,10 +126,14 @@ fn removals(expired: &Expired, dry_run: bool) -> String {
     }
     let verb = if dry_run { "would remove" } else { "removed" };
     let line = |r: &Removed| format!("{verb} {} files: {}", r.objects, r.because.sentence);
-    match expired.removed.as_slice() {
-        [] => "nothing to remove: restores within backup.keep_days need every file".to_owned(),
-        removed => removed.iter().map(line).collect::<Vec<_>>().join("\n"),
+    let mut lines: Vec<String> = expired.removed.iter().map(line).collect();
+    if lines.is_empty() {
+        lines
+            .push("nothing to remove: restores within backup.keep_days need every file".to_owned());
     }
+    let stays = |it: &Staying| format!("backup {} stays: {}", it.backup, it.kept_for.join(", "));
+    lines.extend(expired.staying.iter().filter(|_| dry_run).map(stays));
+    lines.join("\n")
 }
 
 /// Replaces the last line of a terminal.

@@ -31,7 +31,8 @@ const PLACE_WAIT: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Args)]
 pub struct DrillArgs {
     /// A drill: switchover, replica-lag, slot-pile-up, consensus-leader-loss, bad-page,
-    /// region-cut, writer-crash, host-loss, partition or restore. Or one of these actions:
+    /// region-cut, writer-crash, host-loss, partition, restore or restore-second.
+    /// Or one of these actions:
     ///   all    run every possible drill
     ///   lead   in a follower: take the lead, and return it
     ///   list   show past drills
@@ -68,7 +69,7 @@ pub(crate) async fn drill(global: &Global, args: DrillArgs) -> Result<()> {
             if args.dry_run {
                 return Ok(());
             }
-            let is_harmless = drill == Drill::Restore;
+            let is_harmless = drill.archive().is_some();
             let question = "The drill affects the running cluster and its clients.";
             operate::confirm(question, args.yes || is_harmless)?;
             let report = run_one(global, drill, &args).await?;
@@ -94,7 +95,8 @@ fn announce(global: &Global, plans: &[Plan]) {
 /// Runs all drills that are possible now, one after the other, and prints why others are skipped.
 async fn run_all(global: &Global, args: &DrillArgs) -> Result<()> {
     let mut plans = Vec::new();
-    for drill in Drill::ALL {
+    let has_second = operate::fetch_status(global).await?.second_archive.is_some();
+    for drill in Drill::ALL.into_iter().filter(|it| has_second || *it != Drill::RestoreSecond) {
         match plan(global, drill).await {
             Ok(plan) => plans.push(plan),
             Err(error) if error.downcast_ref::<Failure>().is_some_and(Failure::is_refusal) => {
@@ -284,7 +286,8 @@ fn rows<'a>(records: impl IntoIterator<Item = &'a Record>) -> Vec<Vec<String>> {
     for record in records {
         let m = &record.measures;
         // The drill `restore` has no clients.
-        let of_clients = |text| if record.drill == Drill::Restore { "-".to_owned() } else { text };
+        let of_clients =
+            |text| if record.drill.archive().is_some() { "-".to_owned() } else { text };
         rows.push(vec![
             record.id.to_string(),
             record.drill.to_string(),

@@ -232,9 +232,12 @@ async fn of_archive(
     args: &FromArchive,
     file: &mut ConfigFile,
 ) -> Result<Leader> {
-    let opened =
-        archive::open(global, &ArchiveArgs { archive: Some(from.into()), key_file: None }, None)
-            .await?;
+    let opened = archive::open(
+        global,
+        &ArchiveArgs { archive: Some(from.into()), ..ArchiveArgs::default() },
+        None,
+    )
+    .await?;
     let listing = &opened.catalog.listing;
     let options = programs(&first_backup(listing).map_err(Failure::Refused)?.postgresql, file)?;
     let (document, notes) = document::restore(&opened, &options, file.name, args).await?;

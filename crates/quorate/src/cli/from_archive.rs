@@ -117,8 +117,11 @@ impl Restoration {
         from: &FromArchive,
         file: &mut ConfigFile,
     ) -> Result<Self> {
-        let archive =
-            ArchiveArgs { archive: from.from_archive.clone(), key_file: from.key_file.clone() };
+        let archive = ArchiveArgs {
+            archive: from.from_archive.clone(),
+            key_file: from.key_file.clone(),
+            second: false,
+        };
         let mut source = Source::find(global, &archive, &from.recovery).await?;
         let mut watch = Watch::new(&source.archive, from.yes);
         if watch.before(global).await? {

@@ -47,6 +47,10 @@ pub struct Recovery {
     /// has superseded it. The later commits are then missing.
     #[arg(long)]
     pub this_folder: bool,
+    /// With a named archive: take missing or damaged files from this other archive of the same cluster. It
+    /// gets the credentials in second-archive.env, or with --second those in archive.env.
+    #[arg(long, value_name = "DIR|URL")]
+    pub fallback_archive: Option<PathBuf>,
     /// Change a setting of PostgreSQL, for a host that lacks a library or memory. Repeatable.
     #[arg(long, value_name = "NAME=VALUE", value_parser = setting)]
     pub set: Vec<(String, String)>,

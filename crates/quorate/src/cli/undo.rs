@@ -74,7 +74,7 @@ fn since(text: &str) -> Result<Time, String> {
 /// Runs `quorate undo`.
 pub(crate) async fn undo(global: &Global, args: UndoArgs) -> Result<()> {
     let live = Live::find(global).await?;
-    let own = ArchiveArgs { archive: None, key_file: args.key_file.clone() };
+    let own = ArchiveArgs { key_file: args.key_file.clone(), ..ArchiveArgs::default() };
     if args.list {
         return Box::pin(search::list(
             global,

@@ -9,7 +9,7 @@ use quorate_agent::node::wall_millis;
 use quorate_api::Empty;
 use quorate_api::drills::{Plan, StageRequest, Staged};
 use quorate_core::Answer;
-use quorate_core::drill::{Drill, Measures, Outcome, Record};
+use quorate_core::drill::{Measures, Outcome, Record};
 use quorate_core::state::{Change, State};
 use tokio::sync::watch;
 
@@ -90,7 +90,7 @@ impl Conductor {
     /// # Errors
     /// The reason why the cluster does not accept the drill.
     pub async fn begin(self: &Arc<Self>, plan: Plan, wait: Duration) -> Result<u64, String> {
-        let longest = if plan.drill == Drill::Restore { restore::LONGEST } else { lasts(wait) };
+        let longest = if plan.drill.archive().is_some() { restore::LONGEST } else { lasts(wait) };
         let until = wall_millis() + longest.as_millis() as u64;
         let me = self.agent.node.parts.me;
         let change = Change::BeginDrill { drill: plan.drill, conductor: me, until };
@@ -118,7 +118,7 @@ impl Conductor {
         let progress = Progress { id: running.id, course: Vec::new(), report: None };
         *self.current() = Current { progress: Some(progress), abort: Some(abort) };
         let (term, events) = (state.authority.term, state.events.back().map_or(0, |e| e.seq));
-        if plan.drill == Drill::Restore {
+        if plan.drill.archive().is_some() {
             let (conductor, agent) = (Arc::clone(self), Arc::clone(&self.agent));
             let run = RestoreRun { conductor, agent, id: running.id, term, events, plan, aborted };
             quorate_tasks::spawn("drill", run.whole_drill());

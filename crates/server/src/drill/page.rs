@@ -1,7 +1,7 @@
 //! A drill's report as one HTML file, which needs no other files.
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
-use quorate_core::drill::{Drill, Millis, Record, Restored};
+use quorate_core::drill::{Millis, Record, Restored};
 use quorate_core::human_readable::{bytes, clock};
 
 use super::{COLUMN, Column, Line, Report};
@@ -74,7 +74,7 @@ pub fn page(report: &Report, back: Option<&str>) -> String {
                 div.figures { @for (value, what) in figures(record) {
                     div.figure { b { (value) } span { (what) } }
                 } }
-                @if record.drill != Drill::Restore {
+                @if record.drill.archive().is_none() {
                     h2 { "Writes and errors over time" }
                     div.scroll { (picture(report)) }
                 }
@@ -115,7 +115,7 @@ pub fn page(report: &Report, back: Option<&str>) -> String {
 /// The most important figures, with their meanings.
 fn figures(record: &Record) -> Vec<(String, &'static str)> {
     let m = &record.measures;
-    if record.drill == Drill::Restore {
+    if record.drill.archive().is_some() {
         let figures = |restored: Restored| {
             vec![
                 (Millis(restored.archive_lag_ms).to_string(), "from commit to archive (RPO)"),

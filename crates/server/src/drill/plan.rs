@@ -38,8 +38,8 @@ struct HealthyCluster<'a> {
 /// # Errors
 /// The reason why the drill cannot run now, and what to change.
 pub fn plan(drill: Drill, status: &ClusterStatus, document: &Document) -> Result<Plan, String> {
-    if drill == Drill::Restore {
-        return super::restore::plan(status);
+    if let Some(archive) = drill.archive() {
+        return super::restore::plan(archive, status);
     }
     if drill == Drill::RegionCut {
         connected_region(status)?;
@@ -168,6 +168,7 @@ impl HealthyCluster<'_> {
             | Drill::Partition
             | Drill::SlotPileUp
             | Drill::Restore
+            | Drill::RestoreSecond
             | Drill::RegionCut => Ok(self.writer),
         }
     }
@@ -233,7 +234,11 @@ impl HealthyCluster<'_> {
                     "{voters} voters cannot choose another coordinator: add a voter"
                 ));
             }
-            Drill::ConsensusLeaderLoss | Drill::SlotPileUp | Drill::Restore | Drill::RegionCut => {}
+            Drill::ConsensusLeaderLoss
+            | Drill::SlotPileUp
+            | Drill::Restore
+            | Drill::RestoreSecond
+            | Drill::RegionCut => {}
         }
         Ok(())
     }
@@ -297,7 +302,7 @@ impl HealthyCluster<'_> {
                     still,
                 ]
             }
-            Drill::Restore | Drill::RegionCut | Drill::BadPage => Vec::new(),
+            Drill::Restore | Drill::RestoreSecond | Drill::RegionCut | Drill::BadPage => Vec::new(),
         }
     }
 
@@ -355,7 +360,7 @@ impl HealthyCluster<'_> {
                  later."
                     .to_owned()
             }
-            Drill::Restore => String::new(),
+            Drill::Restore | Drill::RestoreSecond => String::new(),
             Drill::BadPage => format!(
                 "All nodes write four checkpoints, and the alert page-damaged may fire. PostgreSQL \
                  restarts on {victim}. If it is the only standby, commits wait for that."
@@ -416,6 +421,10 @@ pub(super) fn intent(drill: Drill) -> &'static str {
         Drill::Restore => {
             "One node restores the newest backup and all later WAL into a separate data \
              directory. The node checks and then removes the restored server."
+        }
+        Drill::RestoreSecond => {
+            "One node restores the newest backup and all later WAL from the second archive alone. \
+             The node checks and then removes the restored server."
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The drill `restore`: chooses its node, conducts it, and begins it by schedule.
+//! The drills `restore` and `restore-second`: chooses a node, conducts them, and begins them by schedule.
 //!
 //! The drill causes no failure and needs no clients. [`RestoreDrill`] does the work, and
 //! [`quorate_core::backup::drill`] judges the result.
@@ -13,6 +13,7 @@ use quorate_agent::node::wall_millis;
 use quorate_agent::shared::background::Task;
 use quorate_api::drills::{Canary, CommitCanary, Plan};
 use quorate_api::status::{ClusterStatus, Member, is_heard, serving};
+use quorate_core::backup::ArchiveId;
 use quorate_core::backup::drill::{self as rules, Findings};
 use quorate_core::combinations::Operation;
 use quorate_core::drill::{self, Check, Drill, Measures, Outcome, Record};
@@ -44,13 +45,17 @@ const ROOM_PERCENT: u64 = 150;
 ///
 /// # Errors
 /// The reason why the drill cannot run now, and what to change.
-pub fn plan(status: &ClusterStatus) -> Result<Plan, String> {
-    let standing = status.backups.as_ref();
-    let standing = standing.ok_or("the cluster has no archive: set archive.to first")?;
+pub fn plan(id: ArchiveId, status: &ClusterStatus) -> Result<Plan, String> {
+    let (drill, noun) = (Drill::restoring(id), id.noun());
+    let standing = status.archive(id);
+    let standing =
+        standing.ok_or_else(|| format!("the cluster has no {noun}: set {} first", id.setting()))?;
     let writer =
         serving(status).ok_or_else(|| format!("there is no writer: {}", status.because))?;
     let coverage = standing.coverage.ok_or_else(|| format!("{}: try again", standing.reach()))?;
-    let backup = coverage.newest.ok_or("the archive has no backup: `quorate backup` takes one")?;
+    let backup = coverage
+        .newest
+        .ok_or_else(|| format!("the {noun} has no backup: `quorate backup` takes one"))?;
     let needed = coverage.bytes / 100 * ROOM_PERCENT;
     let free = |member: &Member| Some(member.status.as_ref()?.disk.as_ref()?.disk.free);
     let nodes = status.nodes.iter().filter(|(_, member)| is_heard(member));
@@ -66,8 +71,8 @@ pub fn plan(status: &ClusterStatus) -> Result<Plan, String> {
         )
     })?;
     Ok(Plan {
-        drill: Drill::Restore,
-        intent: intent(Drill::Restore).to_owned(),
+        drill,
+        intent: intent(drill).to_owned(),
         cost: format!(
             "{conductor} reads and writes about {} on the disk of its data directory. Clients \
              notice nothing but the load on the disk.",
@@ -78,7 +83,7 @@ pub fn plan(status: &ClusterStatus) -> Result<Plan, String> {
         victim: conductor,
         cohort: status.authority.cohort(),
         steps: vec![
-            format!("commit a row on {writer}, and wait until the archive has that commit"),
+            format!("commit a row on {writer}, and wait until the {noun} has that commit"),
             format!("restore backup {backup} and all later WAL on {conductor}"),
             "look for the row, and run the validation queries and pg_amcheck".to_owned(),
             "remove the restored server".to_owned(),
@@ -99,6 +104,10 @@ pub(super) struct RestoreRun {
 }
 
 impl RestoreRun {
+    fn archive(&self) -> ArchiveId {
+        self.plan.drill.archive().unwrap_or_default()
+    }
+
     pub(super) async fn whole_drill(self) {
         let (began, at) = (Instant::now(), wall_millis());
         let conductor = Arc::clone(&self.conductor);
@@ -131,7 +140,7 @@ impl RestoreRun {
         };
         let record = Record {
             id: self.id,
-            drill: Drill::Restore,
+            drill: self.plan.drill,
             at,
             seconds: began.elapsed().as_secs(),
             conductor: self.agent.node.parts.me,
@@ -156,7 +165,7 @@ impl RestoreRun {
         }
         let mut aborted = self.aborted.clone();
         let why = tokio::select! {
-            check = backup::check_tables(&self.agent.backups, note) => return (found, check),
+            check = backup::check_tables(&self.agent.backups, self.archive(), note) => return (found, check),
             Ok(_) = aborted.wait_for(|aborted| *aborted) => "an operator aborted the drill",
             () = sleep(LONGEST) => "reading the quorum tables did not finish within a day",
         };
@@ -178,7 +187,7 @@ impl RestoreRun {
         };
         note(format!("{writer} committed a row"));
         let (node, aborted) = (Arc::clone(&self.agent.node), self.aborted.clone());
-        let drill = RestoreDrill { node, canary, aborted, note };
+        let drill = RestoreDrill { node, archive: self.archive(), canary, aborted, note };
         let mut running = Box::pin(drill.run());
         let excuse = tokio::select! {
             found = &mut running => return (found, None),
@@ -219,7 +228,7 @@ pub(crate) async fn schedule(agent: Arc<Agent>, conductor: Arc<Conductor>) {
         let state = node.parts.consensus.state();
         // A drill that an earlier process began would block all others for a day. One that this
         // process is beginning is recorded first, too: so it must be seen twice.
-        let own = state.drill.as_ref().filter(|d| d.drill == Drill::Restore && d.conductor == me);
+        let own = state.drill.as_ref().filter(|d| d.drill.archive().is_some() && d.conductor == me);
         let idle = own.filter(|_| !conductor.is_busy()).map(|drill| drill.id);
         if std::mem::replace(&mut orphan, idle) == idle && idle.is_some() {
             conductor.abort().await;
@@ -241,11 +250,14 @@ async fn begin_if_due(
     now: WallMillis,
 ) -> Result<(), String> {
     let (status, state) = (agent.status(), agent.node.parts.consensus.state());
-    let Some(coverage) = status.backups.as_ref().and_then(|it| it.coverage) else { return Ok(()) };
-    if !rules::is_due(&state.document().backup, &coverage, state.valid_drills(), now) {
-        return Ok(());
-    }
-    match plan(&status) {
+    let is_due = |id: &ArchiveId| {
+        let coverage = status.archive(*id).and_then(|standing| standing.coverage);
+        coverage.is_some_and(|it| {
+            rules::is_due(*id, &state.document().backup, &it, state.valid_drills(), now)
+        })
+    };
+    let Some(id) = ArchiveId::BOTH.into_iter().find(is_due) else { return Ok(()) };
+    match plan(id, &status) {
         Ok(plan) if plan.conductor == status.me => {
             let id = conductor.begin(plan, WAIT).await.map_err(|why| why.to_string())?;
             tracing::info!(id, "the scheduled restore drill has begun");
@@ -266,11 +278,11 @@ mod tests {
     #[test]
     fn the_standby_with_most_free_space_restores() {
         let mut status = good();
-        assert!(plan(&status).unwrap_err().contains("no archive"));
+        assert!(plan(ArchiveId::First, &status).unwrap_err().contains("no archive"));
         let mut coverage = Coverage::default();
         let backups = |coverage| Some(Standing { coverage: Some(coverage), ..Standing::default() });
         status.backups = backups(coverage);
-        assert!(plan(&status).unwrap_err().contains("no backup"));
+        assert!(plan(ArchiveId::First, &status).unwrap_err().contains("no backup"));
         (coverage.newest, coverage.bytes) = (Some(BackupId::at(0)), 10 << 30);
         status.backups = backups(coverage);
         let mut chosen = |free: [u64; 3]| {
@@ -278,7 +290,7 @@ mod tests {
                 let disk = member.status.as_mut().unwrap().disk.get_or_insert_default();
                 disk.disk.free = gigabytes << 30;
             }
-            plan(&status).map(|plan| plan.conductor)
+            plan(ArchiveId::First, &status).map(|plan| plan.conductor)
         };
         assert_eq!(chosen([90, 30, 20]), Ok(node("n2")));
         assert_eq!(chosen([90, 14, 14]), Ok(node("n1")), "only the writer has room");

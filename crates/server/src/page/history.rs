@@ -1,7 +1,7 @@
 //! The sections about events and about drills.
 
 use maud::{Markup, html};
-use quorate_core::drill::{Drill, Millis, Outcome, Record, Running};
+use quorate_core::drill::{Millis, Outcome, Record, Running};
 use quorate_core::state::Event;
 
 use super::limits::{DRILLS_OPEN_MAX, EVENTS_OPEN_MAX, EVENTS_RECENT_MAX};
@@ -93,7 +93,7 @@ fn table(drills: &[Record]) -> Markup {
         ]))
         tbody { @for record in drills {
             // The drill `restore` has no clients.
-            @let m = Some(&record.measures).filter(|_| record.drill != Drill::Restore);
+            @let m = Some(&record.measures).filter(|_| record.drill.archive().is_none());
             tr {
                 td.n data-label="Number" { (record.id) }
                 th scope="row" data-label="Drill" { (record.drill) }

@@ -341,7 +341,7 @@ mod tests {
         }
         for link in all.split("href=\"/page/").skip(1) {
             let name = link.split(['"', '?', '#']).next().unwrap();
-            let is_other = name.contains('.') || ["login", "drill"].contains(&name);
+            let is_other = name.contains('.') || ["login", "drill", "transactions"].contains(&name);
             assert!(is_other || view(&picture, name).is_some(), "{name}");
         }
     }

@@ -72,7 +72,7 @@ async fn begin_asked(api: &Api, ask: DrillRequest) -> Reply<BeginDrill> {
     state.may_drill(wall_millis()).map_err(refused)?;
     let mut plan = planned(api, ask.drill)?;
     let conductor = ask.conductor.unwrap_or(plan.conductor);
-    if conductor == plan.victim && ask.drill != Drill::Restore {
+    if conductor == plan.victim && ask.drill.archive().is_none() {
         return Err(refused(format!(
             "{conductor} cannot run this drill: the drill makes {conductor} fail"
         )));

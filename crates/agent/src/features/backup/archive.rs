@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_backup::{Archiver, Progress};
-use quorate_core::backup::{ARCHIVE_FORMAT, ArchiveRecord, Gap, Lineage};
+use quorate_core::backup::{ARCHIVE_FORMAT, ArchiveId, ArchiveRecord, Gap, Lineage};
 use quorate_core::lag::Ends;
 use quorate_core::state::Left;
 use quorate_core::{Lsn, Moment, Term, TimelineId};
@@ -19,13 +19,13 @@ use tokio::time::{sleep, timeout};
 
 use super::folder::{Admission, admit, ban, left};
 use super::older_releases::all_fill_holes;
-use super::{Backups, Failure, Place, apart, lock};
+use super::{Archive, Backups, Failure, Place, apart, lock};
 use crate::database::Database;
 use crate::node::while_writer::{Turn, WriterWork, while_writer_with};
 use crate::node::{Node, Reigning};
 use crate::shared::limits::{
-    ARCHIVE_FLUSH_LOOK, ARCHIVE_FLUSH_WAIT, ARCHIVE_LOOK, ARCHIVE_RETRY, ARCHIVE_SEAL_WAIT,
-    SEGMENT_END_WAIT,
+    ARCHIVE_FLUSH_LOOK, ARCHIVE_FLUSH_OTHER_WAIT, ARCHIVE_FLUSH_WAIT, ARCHIVE_LOOK, ARCHIVE_RETRY,
+    ARCHIVE_SEAL_WAIT, SEGMENT_END_WAIT,
 };
 
 /// The archiver's progress in one term.
@@ -68,78 +68,83 @@ struct Work {
 }
 
 /// Runs until the process ends.
-pub(super) async fn run(backups: Arc<Backups>, database: Arc<Database>) {
-    let (node, bans) = (Arc::clone(&backups.node), backups.left.subscribe());
-    Box::pin(while_writer_with(node, bans, WalArchive { backups, database })).await;
+pub(super) async fn run<const IS_SECOND: bool>(archive: Arc<Archive>, database: Arc<Database>) {
+    let (node, bans) = (Arc::clone(&archive.node), archive.common.left.subscribe());
+    Box::pin(while_writer_with(node, bans, WalArchive::<IS_SECOND> { archive, database })).await;
 }
 
 /// The archiving of a database's WAL.
-struct WalArchive {
-    backups: Arc<Backups>,
+struct WalArchive<const IS_SECOND: bool> {
+    archive: Arc<Archive>,
     database: Arc<Database>,
 }
 
-impl WriterWork<Option<Left>> for WalArchive {
+impl<const IS_SECOND: bool> WriterWork<Option<Left>> for WalArchive<IS_SECOND> {
     type Plan = Work;
 
     fn plan(node: &Node, reign: &Reigning, remembered: &Option<Left>) -> Option<Work> {
         let (timeline, forks) = (reign.lineage.timeline, reign.lineage.forks.clone());
-        let (lineage, place) = (Lineage { timeline, forks }, Place::of(node).ok()?);
+        let (lineage, place) =
+            (Lineage { timeline, forks }, Place::of(node, ArchiveId::of(IS_SECOND)).ok()?);
         let is_left = ban(node, remembered.clone()).is_some();
         Some(Work { term: reign.term, lineage, place, is_left })
     }
 
     async fn work(&mut self, turn: Turn<Work, Option<Left>>) {
-        let (backups, work) = (&self.backups, &turn.plan);
-        backups.begin(work);
-        let opened = lock(&backups.archiving).as_ref().and_then(|a| a.opened.clone());
+        let (archive, work) = (&self.archive, &turn.plan);
+        archive.begin(work);
+        let opened = lock(&archive.archiving).as_ref().and_then(|a| a.opened.clone());
         if let Some((place, _)) = opened.filter(|(place, _)| *place != work.place) {
             let former = Work { place, ..work.clone() };
-            let _ = timeout(ARCHIVE_SEAL_WAIT, seal(backups, &self.database, &former)).await;
-            lock(&backups.archiving).iter_mut().for_each(|a| a.opened = None);
+            let _ = timeout(ARCHIVE_SEAL_WAIT, seal(archive, &self.database, &former)).await;
+            lock(&archive.archiving).iter_mut().for_each(|a| a.opened = None);
         }
         // The archive may never answer.
         tokio::select! {
-            never = archive(backups, &self.database, work) => match never {},
+            never = store_wal(archive, &self.database, work) => match never {},
             () = turn.over() => {}
         }
     }
 
     fn rest(&mut self, _: &Node) {
-        *lock(&self.backups.archiving) = None;
+        *lock(&self.archive.archiving) = None;
     }
 }
 
-async fn archive(backups: &Backups, database: &Database, work: &Work) -> Infallible {
-    let node = &backups.node;
+async fn store_wal(archive: &Archive, database: &Database, work: &Work) -> Infallible {
+    let node = &archive.node;
     let mut released = node.parts.aggregator.watch();
     let mut begun: Option<Archiver> = None;
     loop {
         let archiver = match begun.take() {
             Some(archiver) => Ok(archiver),
-            None => start(backups, database, work).await,
+            None => start(archive, database, work).await,
         };
         let mut archiver = match archiver {
             Ok(archiver) => archiver,
             Err(error) => {
-                backups.fail(&error);
+                archive.fail(error);
                 sleep(ARCHIVE_RETRY).await;
                 continue;
             }
         };
-        backups.stored(&archiver);
+        archive.stored(&archiver);
         let Some(end) = news(&mut released, work.term, archiver.stored()).await else {
             begun = Some(archiver);
             continue;
         };
         archiver.allow_parallel(all_fill_holes(node));
         let every = node.parts.consensus.state().document().archive.every_ms;
-        let next = clock::now() + Duration::from_millis(every);
+        let (every, shared) = (Duration::from_millis(every), archive.shared_wal(work.term));
+        let (end, pause) =
+            shared.as_ref().map_or((end, every), |it| it.cut(archiver.stored(), end, every));
+        let next = clock::now() + pause;
+        archiver.share(shared);
         let pause = match advance(archiver, end).await {
             Ok((archiver, Ok(progress))) => {
-                backups.stored(&archiver);
+                archive.stored(&archiver);
                 if let Some(gap) = progress.gap {
-                    backups.lacks(gap);
+                    archive.lacks(gap);
                 }
                 if let Some(end) = archiver.overdue() {
                     // The next piece tries again.
@@ -150,18 +155,18 @@ async fn archive(backups: &Backups, database: &Database, work: &Work) -> Infalli
                 if progress.stored < end { Duration::ZERO } else { next.since(clock::now()) }
             }
             Ok((archiver, Err(error))) => {
-                backups.fail(&error);
+                archive.fail(error);
                 begun = Some(archiver);
                 ARCHIVE_RETRY
             }
             Err(error) => {
-                backups.fail(&error);
+                archive.fail(error);
                 ARCHIVE_RETRY
             }
         };
         tokio::select! {
             () = sleep(pause) => {}
-            () = backups.hurry.notified() => {}
+            () = archive.hurry.notified() => {}
         }
     }
 }
@@ -177,38 +182,35 @@ async fn end_segment(node: &Node, database: &Database, end: Lsn) -> Option<()> {
 /// Archives all WAL written so far, at once, on the writer's node. Returns the end of that WAL.
 ///
 /// # Errors
-/// One sentence about what the archive lacks, and why.
+/// One sentence about what the archive lacks, and why. With two archives, only if both lack WAL.
 pub async fn flush(backups: &Backups) -> Result<Lsn, String> {
-    let node = &backups.node;
+    let (node, first) = (&backups.node, backups.archive(ArchiveId::First));
     let (state, me) = (node.parts.consensus.state(), node.parts.me);
-    Place::of(node)?;
-    left(backups).map_or(Ok(()), |left| Err(left.sentence()))?;
+    first.place()?;
+    left(first).map_or(Ok(()), |left| Err(left.sentence()))?;
     let database = node.parts.database.as_ref().filter(|_| state.authority.writer == Some(me));
     let database = database.ok_or_else(|| format!("{me} is not the writer: try again"))?;
     let end = database.admin.current_flush_lsn().await.map_err(|e| e.to_string())?;
-    let has_all = |it: &Archiving| it.stored >= end && it.lacks_since.is_none();
-    let stored = async {
-        loop {
-            if lock(&backups.archiving).as_ref().is_some_and(has_all) {
-                return;
-            }
-            backups.hurry.notify_one();
-            sleep(ARCHIVE_FLUSH_LOOK).await;
+    let (began, mut one_since) = (clock::now(), None);
+    loop {
+        let (done, late): (Vec<_>, Vec<_>) = backups.existing().partition(|it| it.has(end));
+        let now = clock::now();
+        let waited = (!done.is_empty()).then(|| now.since(*one_since.get_or_insert(now)));
+        let may_follow = late.iter().any(|archive| archive.error().is_none());
+        if waited.is_some_and(|waited| !may_follow || waited >= ARCHIVE_FLUSH_OTHER_WAIT) {
+            return Ok(end);
         }
-    };
-    match timeout(ARCHIVE_FLUSH_WAIT, stored).await {
-        Ok(()) => Ok(end),
-        Err(_) => {
-            let archiving = lock(&backups.archiving);
-            let error = archiving.as_ref().and_then(|a| a.error.clone());
-            let why = error.unwrap_or_else(|| "archiving is too slow".to_owned());
-            Err(format!("the archive lacks the latest commits: {why}"))
+        if waited.is_none() && now.since(began) >= ARCHIVE_FLUSH_WAIT {
+            let why = first.error().unwrap_or_else(|| "archiving is too slow".to_owned());
+            return Err(format!("the archive lacks the latest commits: {why}"));
         }
+        late.iter().for_each(|archive| archive.hurry.notify_one());
+        sleep(ARCHIVE_FLUSH_LOOK).await;
     }
 }
 
 /// Checks that the folder is this cluster's own, and finds out where its WAL ends.
-async fn start(backups: &Backups, database: &Database, work: &Work) -> Result<Archiver, Failure> {
+async fn start(archive: &Archive, database: &Database, work: &Work) -> Result<Archiver, Failure> {
     let control = quorate_postgres::read_control_data(&database.options).await;
     let control = control.map_err(|e| Failure::from(e.to_string()))?;
     let Work { lineage, place, .. } = work.clone();
@@ -219,11 +221,11 @@ async fn start(backups: &Backups, database: &Database, work: &Work) -> Result<Ar
         segment_bytes: control.segment_bytes,
     };
     let wal = database.options.data_dir.join("pg_wal");
-    let (store, admission) = admit(backups, &place, record.clone(), lineage.clone()).await?;
+    let (store, admission) = admit(archive, &place, record.clone(), lineage.clone()).await?;
     let archiver = apart(move || Archiver::begin(store, record, wal, lineage)).await?;
     let (to, folder) = (&place.to, &place.cluster);
     tracing::info!(to, folder, from = %archiver.stored(), "archiving WAL");
-    if let Some(archiving) = lock(&backups.archiving).as_mut() {
+    if let Some(archiving) = lock(&archive.archiving).as_mut() {
         archiving.opened = Some((place, admission));
     }
     Ok(archiver)
@@ -231,14 +233,14 @@ async fn start(backups: &Backups, database: &Database, work: &Work) -> Result<Ar
 
 /// Completes the started segment with the former keys. PostgreSQL reads a segment from its begin, so
 /// a restore would otherwise need both keys, for moments before the change and after it.
-async fn seal(backups: &Backups, database: &Database, former: &Work) -> Option<()> {
-    let archiver = start(backups, database, former).await.ok()?;
+async fn seal(archive: &Archive, database: &Database, former: &Work) -> Option<()> {
+    let archiver = start(archive, database, former).await.ok()?;
     // A restore to a time just before the change needs a later commit to know that it is complete.
     database.admin.write_canary().await.ok()?;
     database.admin.end_segment().await.ok()?;
     let end = archiver.boundary(database.admin.current_flush_lsn().await.ok()?);
     let is_released = |q: &Quorum| q.term == former.term && q.flush >= Some(end);
-    backups.node.parts.aggregator.watch().wait_for(is_released).await.ok()?;
+    archive.node.parts.aggregator.watch().wait_for(is_released).await.ok()?;
     advance(archiver, end).await.ok().map(drop)
 }
 
@@ -261,7 +263,18 @@ async fn advance(
     .await
 }
 
-impl Backups {
+impl Archive {
+    /// Whether this writer has stored all WAL up to a position.
+    pub(super) fn has(&self, end: Lsn) -> bool {
+        lock(&self.archiving)
+            .as_ref()
+            .is_some_and(|it| it.stored >= end && it.lacks_since.is_none())
+    }
+
+    fn error(&self) -> Option<String> {
+        lock(&self.archiving).as_ref()?.error.clone()
+    }
+
     fn begin(&self, work: &Work) {
         let mut archiving = lock(&self.archiving);
         let is_same =
@@ -305,17 +318,19 @@ impl Backups {
         let had_skipped = archiving.lacks_since.take().is_some();
         if (had_skipped || archiving.stored > before) && archiving.error.take().is_some() {
             (archiving.cause, archiving.collides) = (None, false);
-            tracing::info!(up_to = %archiving.stored, "this node archives WAL again");
+            tracing::info!(up_to = %archiving.stored, "{}", self.id.label("this node archives WAL again"));
         }
     }
 
     /// Records a failure, and logs it if it is new.
-    fn fail(&self, failure: &Failure) {
+    fn fail(&self, failure: Failure) {
+        let failure = failure.of(self.id);
         let mut archiving = lock(&self.archiving);
         let Some(archiving) = archiving.as_mut() else { return };
         if archiving.cause.as_deref() != Some(&failure.cause) {
             let error = &failure.text;
-            tracing::warn!(error, "cannot archive WAL: this node keeps the WAL and tries again");
+            let line = "cannot archive WAL: this node keeps the WAL and tries again";
+            tracing::warn!(error, "{}", self.id.label(line));
             archiving.cause = Some(failure.cause.clone());
         }
         archiving.error = Some(failure.text.clone());
@@ -336,7 +351,7 @@ impl Backups {
         let Some(archiving) = archiving.as_mut().filter(|it| it.gap != Some(gap)) else { return };
         tracing::warn!(
             from = %gap.from, to = %gap.to,
-            "PostgreSQL removed WAL before this node archived it"
+            "{}", self.id.label("PostgreSQL removed WAL before this node archived it")
         );
         (archiving.gap, archiving.is_gap_open) = (Some(gap), true);
     }

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_backup::{FullFolders, periodic_listing};
-use quorate_core::backup::{Coverage, Gap, Listing, Standing, restorable_backups};
+use quorate_core::backup::{ArchiveId, ArchiveReport, Coverage, Gap, Listing, Standing, usable};
 use quorate_core::drill::LastRestore;
 use quorate_core::human_readable::seconds;
 use quorate_core::state::{Left, State};
 use quorate_core::status::WriterStatus;
-use quorate_core::{Moment, Term, observed};
+use quorate_core::{Moment, Term};
 use quorate_link::clock;
 use tokio::time::sleep;
 
 use super::folder::left;
-use super::{Backups, Place, apart, lock, replaced};
-use crate::node::{Node, wall_millis};
+use super::{Archive, Place, apart, lock, replaced};
+use crate::node::wall_millis;
 use crate::shared::limits::{ARCHIVE_RETRY, COVERAGE_EVERY, COVERAGE_LOOK, COVERAGE_WAIT, CYCLE};
 
 /// The facts that a summary depends on. The archive is read again when one of them changes.
@@ -32,21 +32,21 @@ struct Basis {
 }
 
 /// Runs until the process ends.
-pub(super) async fn run(backups: Arc<Backups>) {
-    let node = &backups.node;
+pub(super) async fn run(archive: Arc<Archive>) {
+    let node = &archive.node;
     let mut last: Option<(Basis, Moment)> = None;
     let mut full = FullFolders::default();
     let mut has_failed = false;
     loop {
         quorate_tasks::tick(COVERAGE_LOOK).await;
-        let basis = basis(&backups);
+        let basis = basis(&archive);
         let is_same = |old: &Basis| basis.as_ref().is_some_and(|new| new.place == old.place);
         if !last.as_ref().is_some_and(|(old, _)| is_same(old)) {
-            (last, *lock(&backups.coverage)) = (None, None);
+            (last, *lock(&archive.coverage)) = (None, None);
         }
-        let is_outdated = backups.relist.swap(false, Ordering::Relaxed);
+        let is_outdated = archive.relist.swap(false, Ordering::Relaxed);
         let Some(basis) = basis else {
-            node.state_is(|state| state.document().archive.to.is_some()).await;
+            archive.exists().await;
             continue;
         };
         let is_fresh =
@@ -61,22 +61,22 @@ pub(super) async fn run(backups: Arc<Backups>) {
         let gap = basis.gap;
         let summarize = move || {
             let listing = periodic_listing(&*place.open()?, &state.authority, &mut known)?;
-            let is_closed = gap.filter(|gap| has_backup_after(&listing, *gap));
-            Ok((Coverage::of(&listing, wall_millis()), is_closed, known))
+            let closed = gap.filter(|gap| is_closed(&listing, *gap));
+            Ok((Coverage::of(&listing, wall_millis()), closed, known))
         };
         let read = tokio::select! {
             read = apart(summarize) => read,
-            never = report_silence(&backups) => match never {},
-            () = replaced(node, Some(&basis.place.to)) => continue,
+            never = report_silence(&archive) => match never {},
+            () = replaced(node, archive.id, Some(&basis.place.to)) => continue,
         };
         match read {
             Ok((coverage, closed, known)) => {
-                backups.listed(coverage, closed);
+                archive.listed(coverage, closed);
                 (last, full, has_failed) = (Some((basis, clock::now())), known, false);
             }
             Err(failure) => {
                 // A single failure can be a file that retention has just removed.
-                backups.cannot_list(has_failed.then_some(failure.text));
+                archive.cannot_list(has_failed.then_some(failure.of(archive.id).text));
                 (last, full, has_failed) = (None, FullFolders::default(), true);
                 sleep(ARCHIVE_RETRY).await;
             }
@@ -84,20 +84,20 @@ pub(super) async fn run(backups: Arc<Backups>) {
     }
 }
 
-fn has_backup_after(listing: &Listing, gap: Gap) -> bool {
-    let usable = restorable_backups(listing);
-    listing.backups.iter().any(|backup| backup.from >= gap.to && usable.contains(&backup.id))
+/// Whether a backup leads beyond a gap: it is a later one, or the other archive has filled the gap.
+pub(super) fn is_closed(listing: &Listing, gap: Gap) -> bool {
+    usable(listing).iter().any(|backup| backup.until > gap.to)
 }
 
 /// A listing that hangs is awaited, because each further one would take another thread.
-async fn report_silence(backups: &Backups) -> Infallible {
+async fn report_silence(archive: &Archive) -> Infallible {
     sleep(COVERAGE_EVERY).await;
-    backups.cannot_list(Some(format!("it has not answered for {}", seconds(COVERAGE_EVERY))));
+    archive.cannot_list(Some(format!("it has not answered for {}", seconds(COVERAGE_EVERY))));
     std::future::pending().await
 }
 
-impl Backups {
-    /// Records a listing. `closed` is the gap that one of its backups follows.
+impl Archive {
+    /// Records a listing. `closed` is a gap that no longer matters.
     fn listed(&self, coverage: Coverage, closed: Option<Gap>) {
         *lock(&self.coverage) = Some(coverage);
         if let Some(archiving) = lock(&self.archiving).as_mut() {
@@ -119,9 +119,8 @@ impl Backups {
 }
 
 /// Waits until all nodes know that the archive has a backup, which a restore drill asks first.
-pub(super) async fn has_backup(node: &Node) {
-    let is_known =
-        || node.with_view(|view| observed::writer_word(view)?.coverage?.newest).is_some();
+pub(super) async fn has_backup(archive: &Archive) {
+    let is_known = || archive.reported().coverage.is_some_and(|it| it.newest.is_some());
     if is_known() {
         return;
     }
@@ -134,27 +133,32 @@ pub(super) async fn has_backup(node: &Node) {
 }
 
 /// `None` unless this node is the writer, and has reached the archive.
-fn basis(backups: &Backups) -> Option<Basis> {
-    let node = &backups.node;
+fn basis(archive: &Archive) -> Option<Basis> {
+    let node = &archive.node;
     let state = node.parts.consensus.state();
-    let term = node.serves(&state).filter(|_| left(backups).is_none())?;
-    let (stored, gap) = lock(&backups.archiving).as_ref().map(|a| (a.stored, a.gap))?;
+    let term = node.serves(&state).filter(|_| left(archive).is_none())?;
+    let (stored, gap) = lock(&archive.archiving).as_ref().map(|a| (a.stored, a.gap))?;
     let has_term = Some(stored) > state.authority.reign()?.fork;
     let event = state.events.iter().rfind(|e| matches!(e.kind.as_str(), "backup" | "expired"));
-    let (place, event) = (Place::of(node).ok()?, event.map(|e| e.seq));
+    let (place, event) = (archive.place().ok()?, event.map(|e| e.seq));
     (stored.0 > 0).then_some(Basis { place, term, event, gap, has_term })
 }
 
-/// The state of the cluster's backups; `None` if it has no archive.
-pub(crate) fn standing(state: &State, writer: Option<&WriterStatus>) -> Option<Standing> {
-    state.documents.back()?.document.archive.to.as_ref()?;
-    let reported = writer.and_then(|writer| writer.folder.clone()).filter(|folder| folder.left);
+/// The state of one archive's backups; `None` if the cluster does not have that archive.
+pub(crate) fn standing(
+    state: &State,
+    writer: Option<&WriterStatus>,
+    id: ArchiveId,
+) -> Option<Standing> {
+    state.documents.back()?.document.archive.place(id)?;
+    let ArchiveReport { archived, coverage, folder } =
+        writer.map(|it| it.archive(id)).unwrap_or_default();
     let recorded = state.archive.left.as_ref().filter(|left| left.applies(state));
     Some(Standing {
         folder: Some(state.archive_folder().to_owned()),
-        left: recorded.map(Left::sentence).or_else(|| reported?.conflict),
-        coverage: writer.and_then(|writer| writer.coverage),
-        archived: writer.and_then(|writer| writer.archived.clone()),
-        drill: LastRestore::of(state.valid_drills()),
+        left: recorded.map(Left::sentence).or_else(|| folder.filter(|it| it.left)?.conflict),
+        coverage,
+        archived,
+        drill: LastRestore::of(id, state.valid_drills()),
     })
 }

@@ -6,27 +6,27 @@ use std::time::Duration;
 use quorate_core::limits::DOCUMENTS_MAX;
 use tokio::time::sleep;
 
-use super::{Backups, Place, apart, lock, replaced, writable};
+use super::{Archive, Place, apart, lock, replaced, writable};
 use crate::shared::background::Task;
 use crate::shared::limits::{ARCHIVE_LOOK, ARCHIVE_RETRY};
 
 /// Runs until the process ends. The writer's node alone stores, once it archives WAL there.
-pub(super) async fn run(backups: Arc<Backups>) {
-    let node = &backups.node;
+pub(super) async fn run(archive: Arc<Archive>) {
+    let node = &archive.node;
     let mut stored: Option<(Place, u64)> = None;
     let mut logged = String::new();
     let mut has_failed = false;
     loop {
         if !std::mem::take(&mut has_failed) {
-            node.background.rest(&Task::ArchiveDocument);
+            node.background.rest(&Task::ArchiveDocument(archive.id));
         }
-        node.state_is(|state| state.document().archive.to.is_some()).await;
+        archive.exists().await;
         quorate_tasks::tick(ARCHIVE_LOOK).await;
         let state = node.parts.consensus.state();
         let (Some(_), Some(version)) = (node.serves(&state), state.documents.back()) else {
             continue;
         };
-        let Ok(place) = writable(&backups, Duration::ZERO).await else { continue };
+        let Ok(place) = writable(&archive, Duration::ZERO).await else { continue };
         let wanted = Some((place.clone(), version.version));
         if stored == wanted {
             continue;
@@ -36,16 +36,16 @@ pub(super) async fn run(backups: Arc<Backups>) {
             move || quorate_backup::store_document(&*place.open()?, &version, DOCUMENTS_MAX);
         let result = tokio::select! {
             result = apart(store) => result,
-            () = replaced(node, Some(&to)) => continue,
+            () = replaced(node, archive.id, Some(&to)) => continue,
         };
-        backups.note(Task::ArchiveDocument, &result);
+        archive.note(Task::ArchiveDocument(archive.id), &result);
         has_failed = result.is_err();
         let Err(failure) = result else {
             (stored, logged) = (wanted, String::new());
             continue;
         };
         // The archiver reports an archive that is away.
-        let archives = lock(&backups.archiving).as_ref().is_some_and(|a| a.error.is_none());
+        let archives = lock(&archive.archiving).as_ref().is_some_and(|a| a.error.is_none());
         if archives && std::mem::replace(&mut logged, failure.cause.clone()) != failure.cause {
             tracing::warn!(
                 error = failure.text,
@@ -53,6 +53,6 @@ pub(super) async fn run(backups: Arc<Backups>) {
             );
         }
         sleep(ARCHIVE_RETRY).await;
-        has_failed &= node.parts.consensus.state().document().archive.to.is_some();
+        has_failed &= archive.to().is_some();
     }
 }

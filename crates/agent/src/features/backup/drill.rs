@@ -8,8 +8,8 @@ use std::time::Duration;
 use quorate_api::drills::Canary;
 use quorate_backup::limits::OUTAGE_MAX;
 use quorate_backup::{Catalog, Follow, Patience, PlanError, Request, Store};
-use quorate_core::backup::chain;
 use quorate_core::backup::drill::Findings;
+use quorate_core::backup::{ArchiveId, chain};
 use quorate_core::drill::Restored;
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::{Lsn, Moment, TimelineId, observed, validation};
@@ -36,6 +36,8 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 pub struct RestoreDrill {
     /// This node.
     pub node: Arc<Node>,
+    /// The archive to restore from. The drill takes nothing from the other.
+    pub archive: ArchiveId,
     /// A change that the writer has just committed.
     pub canary: Canary,
     /// Becomes true when the drill is to end early.
@@ -100,7 +102,7 @@ impl RestoreDrill {
                 }
             };
             let lag = clock::now().since(began);
-            let store = store(&self.node).await?;
+            let store = store(&self.node, self.archive).await?;
             loop {
                 let read = Arc::clone(&store);
                 let catalog = apart(move || {
@@ -123,7 +125,7 @@ impl RestoreDrill {
 
     fn archived_up_to(&self) -> Option<(TimelineId, Lsn)> {
         self.node.with_view(|view| {
-            let archived = observed::writer_word(view)?.archived.as_ref()?;
+            let archived = observed::writer_word(view)?.archive(self.archive).archived?;
             Some((archived.timeline, archived.end))
         })
     }

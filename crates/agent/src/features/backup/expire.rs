@@ -3,30 +3,27 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_api::backups::{Expired, Removed};
-use quorate_backup::{Store, StoreError, expire_points};
+use quorate_api::backups::{Expired, Removed, Staying};
+use quorate_backup::{expire_points, remove_expired};
 use quorate_core::Because;
-use quorate_core::backup::{Object, Removal, retain};
+use quorate_core::backup::{ArchiveId, Removal, reasons, retain};
 use quorate_core::coordinator::Peer;
 use quorate_core::drill::Drill;
 use quorate_core::state::{Change, WallMillis};
 use quorate_link::clock;
 use tokio::time::{sleep, timeout};
 
-use super::{Backups, Failure, apart, copier, replaced, writable};
+use super::{Archive, Backups, Failure, apart, copier, filler, replaced, writable};
 use crate::node::{Node, wall_millis};
 use crate::shared::background::Task;
 use crate::shared::limits::{
     ARCHIVE_ANSWER_WAIT, ARCHIVE_FLUSH_WAIT, BACKUP_LOOK, BACKUP_RETRY, COPIER_SILENT, EXPIRE_EVERY,
 };
 
-/// After so many failures a pass ends, because the archive is probably away.
-const FAILED_REMOVALS_MAX: usize = 16;
-
 /// Runs until the process ends. The writer's node alone removes: once a day, after each backup, and when the
 /// cluster document has other settings for backups.
-pub(super) async fn run(backups: Arc<Backups>) {
-    let node = &backups.node;
+pub(super) async fn run(archive: Arc<Archive>) {
+    let node = &archive.node;
     let mut last = clock::now();
     let (mut seen, mut used) = (None, None);
     let mut logged = String::new();
@@ -35,23 +32,23 @@ pub(super) async fn run(backups: Arc<Backups>) {
         sleep(BACKUP_LOOK).await;
         let state = node.parts.consensus.state();
         let newest = state.events.iter().rev().find(|event| event.kind == "backup").map(|e| e.seq);
-        let document = state.document();
-        let is_new = newest > seen || used.as_ref() != Some(&document.backup);
+        let (spec, to) = (state.document().backup_in(archive.id), archive.to());
+        let is_new = newest > seen || used.as_ref() != Some(&spec);
         let is_due = is_new || clock::now().since(last) >= pause;
         // A new archive has no record until the archiver has begun.
-        let writes = node.serves(&state).is_some() && backups.coverage().is_some();
+        let writes = node.serves(&state).is_some() && archive.coverage().is_some();
         if !writes {
-            node.background.rest(&Task::Retention);
+            node.background.rest(&Task::Retention(archive.id));
         }
-        if !is_due || !writes || in_use(node).is_some() {
+        if !is_due || !writes || in_use(node, archive.id).is_some() {
             continue;
         }
-        (last, seen, used) = (clock::now(), newest, Some(document.backup.clone()));
+        (last, seen, used) = (clock::now(), newest, Some(spec));
         let expired = tokio::select! {
-            expired = expire(&backups, false) => expired,
-            () = replaced(node, document.archive.to.as_deref()) => continue,
+            expired = expire(&archive, false) => expired,
+            () = replaced(node, archive.id, to.as_deref()) => continue,
         };
-        let obstacle = obstacle(&backups, &expired);
+        let obstacle = obstacle(&archive, &expired);
         pause = match obstacle {
             None => EXPIRE_EVERY,
             Some(_) if pause == EXPIRE_EVERY => BACKUP_LOOK,
@@ -61,7 +58,7 @@ pub(super) async fn run(backups: Arc<Backups>) {
             None => logged.clear(),
             Some(why) if why == logged => {}
             Some(why) => {
-                tracing::warn!("{why}");
+                tracing::warn!("{}", archive.id.label(&why));
                 logged = why;
             }
         }
@@ -69,21 +66,25 @@ pub(super) async fn run(backups: Arc<Backups>) {
 }
 
 /// Why a pass has left expired files in the archive. If that lasts, it is a finding.
-fn obstacle(backups: &Backups, expired: &Result<Expired, String>) -> Option<String> {
+fn obstacle(archive: &Archive, expired: &Result<Expired, String>) -> Option<String> {
     let why = match expired {
         Ok(expired) => expired.held.as_ref().map(|held| held.sentence.clone()),
         Err(error) => Some(error.clone()),
     };
-    backups.note(Task::Retention, &why.clone().map_or(Ok(()), |why| Err(why.into())));
+    archive.note(Task::Retention(archive.id), &why.clone().map_or(Ok(()), |why| Err(why.into())));
     why
 }
 
-/// The running backup or drill, which may still read expired files.
-fn in_use(node: &Node) -> Option<String> {
+/// The running backup, copy or drill, which may need files that look expired.
+fn in_use(node: &Node, id: ArchiveId) -> Option<String> {
     let drill = node.parts.consensus.state().drill.clone();
-    let drill = drill.filter(|d| d.drill == Drill::Restore && d.until > wall_millis());
+    let drill = drill.filter(|d| d.drill == Drill::restoring(id) && d.until > wall_millis());
     let restores = drill.map(|drill| format!("{} is running the restore drill", drill.conductor));
-    restores.or_else(|| copier(node).map(|(name, _)| format!("{name} is taking a backup")))
+    let fills = filler(node).filter(|(_, filled)| *filled == id);
+    let fills = fills.map(|(name, _)| format!("{name} is copying files from the other archive"));
+    restores
+        .or(fills)
+        .or_else(|| copier(node).map(|(name, _)| format!("{name} is taking a backup")))
 }
 
 /// The time by the clock that is furthest behind: backups must not look old because one clock is fast.
@@ -102,13 +103,18 @@ fn earliest(node: &Node) -> WallMillis {
 ///
 /// # Errors
 /// Why the archive cannot be used, and what to do.
-pub async fn expire_for_operator(backups: &Backups, dry_run: bool) -> Result<Expired, String> {
-    if let Some(why) = in_use(&backups.node).filter(|_| !dry_run) {
+pub async fn expire_for_operator(
+    backups: &Backups,
+    id: ArchiveId,
+    dry_run: bool,
+) -> Result<Expired, String> {
+    let archive = backups.archive(id);
+    if let Some(why) = in_use(&archive.node, id).filter(|_| !dry_run) {
         return Err(format!("{why}: try again afterwards"));
     }
-    let expired = timeout(ARCHIVE_ANSWER_WAIT, expire(backups, dry_run)).await;
+    let expired = timeout(ARCHIVE_ANSWER_WAIT, expire(archive, dry_run)).await;
     if let Some(expired) = expired.as_ref().ok().filter(|_| !dry_run) {
-        obstacle(backups, expired);
+        obstacle(archive, expired);
     }
     expired.unwrap_or_else(|_| {
         Err("the archive is slow: any removal continues in the background; try again later"
@@ -116,11 +122,11 @@ pub async fn expire_for_operator(backups: &Backups, dry_run: bool) -> Result<Exp
     })
 }
 
-async fn expire(backups: &Backups, dry_run: bool) -> Result<Expired, String> {
-    let node = &backups.node;
-    let place = writable(backups, ARCHIVE_FLUSH_WAIT).await?;
+async fn expire(archive: &Archive, dry_run: bool) -> Result<Expired, String> {
+    let node = &archive.node;
+    let place = writable(archive, ARCHIVE_FLUSH_WAIT).await?;
     let state = node.parts.consensus.state();
-    let (spec, now) = (state.document().backup.clone(), earliest(node));
+    let (spec, now) = (state.document().backup_in(archive.id), earliest(node));
     let (expired, removed) = apart(move || {
         let store = place.open()?;
         let listing = quorate_backup::own_listing(&*store, &state.authority)?;
@@ -135,9 +141,13 @@ async fn expire(backups: &Backups, dry_run: bool) -> Result<Expired, String> {
             expired.held = Some(because);
             Vec::new()
         });
+        let staying = reasons(&listing, &spec, now).into_iter().rev();
+        let words = |why: Vec<_>| why.iter().map(ToString::to_string).collect();
+        expired.staying =
+            staying.map(|(backup, why)| Staying { backup, kept_for: words(why) }).collect();
         let mut removed = Ok(());
         if !dry_run && expired.held.is_none() {
-            let files = remove(&*store, &removals, listing.record.segment_bytes);
+            let files = remove_expired(&*store, &removals, listing.record.segment_bytes);
             removed = files.map_err(Into::into).and_then(|()| expire_points(&*store, &listing));
         }
         let line = |Removal { objects, because }| Removed { objects: objects.len(), because };
@@ -147,37 +157,18 @@ async fn expire(backups: &Backups, dry_run: bool) -> Result<Expired, String> {
     .await?;
     if let Err(error) = removed {
         // Other files may be gone, so the last listing is outdated.
-        backups.relist.store(true, Ordering::Relaxed);
-        return Err(Failure::from(error).into());
+        archive.relist.store(true, Ordering::Relaxed);
+        return Err(Failure::from(error).of(archive.id).into());
     }
     if !dry_run && !expired.removed.is_empty() {
         let objects: usize = expired.removed.iter().map(|removed| removed.objects).sum();
+        let noun = archive.id.noun();
         for removed in &expired.removed {
-            tracing::info!("removed from the archive: {}", removed.because.sentence);
+            tracing::info!("removed from the {noun}: {}", removed.because.sentence);
         }
-        let text = format!("removed {objects} files from the archive: no restore needs them");
+        let text = format!("removed {objects} files from the {noun}: no restore needs them");
         let because = Because::new("retention", text);
         node.record(Change::Note { kind: "expired".to_owned(), because }).await;
     }
     Ok(expired)
-}
-
-/// Goes on after a file that cannot be removed, which would otherwise keep all later ones for ever.
-/// Returns the first error.
-fn remove(store: &dyn Store, removals: &[Removal], segment_bytes: u64) -> Result<(), StoreError> {
-    let mut errors = Vec::new();
-    for removal in removals {
-        for object in &removal.objects {
-            if errors.len() >= FAILED_REMOVALS_MAX {
-                break;
-            }
-            let Err(error) = store.remove(&object.name(segment_bytes)) else { continue };
-            errors.push(error);
-            // A backup that is still listed keeps its files.
-            if matches!(object, Object::Record(_)) {
-                break;
-            }
-        }
-    }
-    errors.into_iter().next().map_or(Ok(()), Err)
 }

@@ -16,7 +16,7 @@ use quorate_link::clock;
 use tokio::time::timeout;
 
 use super::folder::{Admission, leave, left};
-use super::{Backups, Failure, Place, apart, flush, lock, replaced};
+use super::{Archive, Backups, Failure, Place, apart, flush, lock, replaced};
 use crate::node::wall_millis;
 use crate::shared::background::Task;
 use crate::shared::limits::{ARCHIVE_LOOK, ARCHIVE_STOP_WAIT, FOLDER_LOOK};
@@ -36,15 +36,15 @@ struct Watch {
 }
 
 /// Runs until the process ends.
-pub(super) async fn run(backups: Arc<Backups>) {
+pub(super) async fn run(archive: Arc<Archive>) {
     let mut last: Option<Watch> = None;
     loop {
-        if current(&backups).is_none() {
-            backups.node.background.rest(&Task::ArchiveHead);
+        if current(&archive).is_none() {
+            archive.node.background.rest(&Task::ArchiveHead(archive.id));
         }
-        backups.node.state_is(|state| state.document().archive.to.is_some()).await;
+        archive.exists().await;
         quorate_tasks::tick(ARCHIVE_LOOK).await;
-        let Some((place, _, Head { term, .. })) = current(&backups) else { continue };
+        let Some((place, _, Head { term, .. })) = current(&archive) else { continue };
         let now = clock::now();
         last.take_if(|watch| !watch.place.is_same_folder(&place) || watch.term != term);
         let watch = last.get_or_insert_with(|| {
@@ -64,10 +64,10 @@ pub(super) async fn run(backups: Arc<Backups>) {
         }
         watch.look_due = now + FOLDER_LOOK;
         let looked = tokio::select! {
-            looked = watch.look(&backups) => looked,
-            () = replaced(&backups.node, Some(&place.to)) => continue,
+            looked = watch.look(&archive) => looked,
+            () = replaced(&archive.node, archive.id, Some(&place.to)) => continue,
         };
-        backups.note(Task::ArchiveHead, &looked);
+        archive.note(Task::ArchiveHead(archive.id), &looked);
         if let Err(Failure { text: error, .. }) = looked {
             tracing::debug!(error, "cannot check the archive's folder, or write head.json");
             (watch.store, watch.head_due) = (None, watch.head_due.max(watch.look_due));
@@ -76,22 +76,22 @@ pub(super) async fn run(backups: Arc<Backups>) {
 }
 
 impl Watch {
-    async fn look(&mut self, backups: &Backups) -> Result<(), Failure> {
+    async fn look(&mut self, archive: &Archive) -> Result<(), Failure> {
         let place = self.place.clone();
         let store = match self.store.clone() {
             Some(store) => store,
             None => Arc::clone(self.store.insert(apart(move || place.open()).await?)),
         };
         if clock::now() >= self.head_due {
-            self.renew(backups, &store).await?;
+            self.renew(archive, &store).await?;
         }
         let newest = apart(move || quorate_backup::newest_timeline(&*store)).await?;
         // A writer that has lost its term meanwhile sees its successor's timeline.
-        let Some((_, _, Head { timeline: own, .. })) = self.current(backups) else { return Ok(()) };
+        let Some((_, _, Head { timeline: own, .. })) = self.current(archive) else { return Ok(()) };
         let later = newest.filter(|newest| *newest > own).map(|theirs| {
             format!("it has stored timeline {theirs}, and this cluster writes timeline {own}")
         });
-        let mut archiving = lock(&backups.archiving);
+        let mut archiving = lock(&archive.archiving);
         let Some(archiving) = archiving.as_mut() else { return Ok(()) };
         let collision = archiving.collides.then(|| format!("both write timeline {own}"));
         let shared = later.or(collision).or(self.rival.clone()).map(|why| {
@@ -109,19 +109,19 @@ impl Watch {
     }
 
     /// Replaces the head, unless the present one shows that this cluster is the copy.
-    async fn renew(&mut self, backups: &Backups, store: &Arc<dyn Store>) -> Result<(), Failure> {
+    async fn renew(&mut self, archive: &Archive, store: &Arc<dyn Store>) -> Result<(), Failure> {
         let there = Arc::clone(store);
         let read = move || match quorate_backup::head(&*there) {
             Err(quorate_backup::Error::Damaged { .. }) => Ok(None),
             read => read,
         };
         let theirs = apart(read).await?;
-        let Some((_, admission, _)) = self.current(backups) else { return Ok(()) };
-        if let Some(why) = admission.recheck(backups, store, theirs.as_ref()).await? {
-            leave(backups, &self.place, why).await;
+        let Some((_, admission, _)) = self.current(archive) else { return Ok(()) };
+        if let Some(why) = admission.recheck(archive, store, theirs.as_ref()).await? {
+            leave(archive, &self.place, why).await;
             return Ok(());
         }
-        let Some((_, _, ours)) = self.current(backups) else { return Ok(()) };
+        let Some((_, _, ours)) = self.current(archive) else { return Ok(()) };
         let is_rival = |head: &Head| self.written.is_some_and(|written| head.at > written);
         let rival = theirs.filter(is_rival).map(|Head { writer, timeline, .. }| {
             format!("its {writer} archives timeline {timeline}")
@@ -137,8 +137,8 @@ impl Watch {
         Ok(())
     }
 
-    fn current(&self, backups: &Backups) -> Option<(Place, Admission, Head)> {
-        current(backups)
+    fn current(&self, archive: &Archive) -> Option<(Place, Admission, Head)> {
+        current(archive)
             .filter(|(at, _, head)| at.is_same_folder(&self.place) && head.term == self.term)
     }
 }
@@ -146,11 +146,13 @@ impl Watch {
 /// Archives the latest commits and updates `head.json`, on a writer that is about to stop. A slow
 /// archive delays the stop by [`ARCHIVE_STOP_WAIT`] at most.
 pub async fn before_stop(backups: &Backups) {
-    if current(backups).is_none() {
+    if backups.existing().all(|archive| current(archive).is_none()) {
         return;
     }
     let last = async {
-        if let (Ok(_), Some((place, _, head))) = (flush(backups).await, current(backups)) {
+        let Ok(end) = flush(backups).await else { return };
+        for archive in backups.existing().filter(|archive| archive.has(end)) {
+            let Some((place, _, head)) = current(archive) else { continue };
             let head = Head { stopped: true, ..head };
             drop(apart(move || quorate_backup::write_head(&*place.open()?, head)).await);
         }
@@ -164,14 +166,14 @@ pub async fn before_stop(backups: &Backups) {
 /// `complete_until` is 0 while the archive lacks WAL from before this term.
 ///
 /// Only a writer with a lease has a head: without one, a successor may acknowledge commits.
-fn current(backups: &Backups) -> Option<(Place, Admission, Head)> {
-    let node = &backups.node;
-    let term = node.serves(&node.parts.consensus.state()).filter(|_| left(backups).is_none())?;
+fn current(archive: &Archive) -> Option<(Place, Admission, Head)> {
+    let node = &archive.node;
+    let term = node.serves(&node.parts.consensus.state()).filter(|_| left(archive).is_none())?;
     let (now, at) = (clock::now(), wall_millis());
     node.parts.health.lease_until().filter(|until| *until > now)?;
     let released = node.parts.aggregator.snapshot().quorum;
     let released = released.flush.filter(|_| released.term == term)?;
-    let mut archiving = lock(&backups.archiving);
+    let mut archiving = lock(&archive.archiving);
     let archiving = archiving.as_mut().filter(|a| a.term == term && a.stored.0 > 0)?;
     let (place, admission) = archiving.opened.clone()?;
     archiving.ends.note(released, now);
@@ -184,7 +186,7 @@ fn current(backups: &Backups) -> Option<(Place, Admission, Head)> {
         end: archiving.stored,
         at,
         complete_until: at.saturating_sub(behind),
-        host: host(backups),
+        host: host(archive),
         stopped: false,
     };
     Some((place, admission, head))
@@ -192,11 +194,11 @@ fn current(backups: &Backups) -> Option<(Place, Admission, Head)> {
 
 /// This node's [`Head::host`]. A copied virtual machine has another boot, and a copied directory
 /// another inode.
-pub(super) fn host(backups: &Backups) -> Option<String> {
+pub(super) fn host(archive: &Archive) -> Option<String> {
     let read = || {
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
-        let dir = backups.node.parts.archive_env.parent()?.metadata().ok()?;
+        let dir = archive.node.parts.archive_env.parent()?.metadata().ok()?;
         Some(format!("{}-{:x}-{:x}", boot.get(..8)?, dir.dev(), dir.ino()))
     };
-    backups.host.get_or_init(read).clone()
+    archive.common.host.get_or_init(read).clone()
 }

@@ -7,7 +7,7 @@ use quorate_core::{Because, Lsn, TimelineId};
 use tokio::time::timeout;
 
 use super::restore::explain;
-use super::{Backups, Place, asked, flush};
+use super::{Backups, flush};
 use crate::database::Database;
 use crate::node::{Node, wall_millis};
 use crate::shared::limits::CANARY_WAIT;
@@ -41,7 +41,6 @@ pub async fn restore_point(backups: &Backups, name: &str) -> Result<Lsn, String>
 pub struct NewPoint<'a> {
     backups: &'a Backups,
     name: &'a str,
-    place: Place,
     timeline: Option<TimelineId>,
     made: u64,
 }
@@ -50,13 +49,8 @@ impl<'a> NewPoint<'a> {
     pub fn check(backups: &'a Backups, name: &'a str) -> Result<Self, String> {
         format!("name:{name}").parse::<quorate_postgres::Target>()?;
         let node = &backups.node;
-        Ok(Self {
-            backups,
-            name,
-            place: Place::of(node)?,
-            timeline: reign(node),
-            made: wall_millis(),
-        })
+        backups.archives[0].place()?;
+        Ok(Self { backups, name, timeline: reign(node), made: wall_millis() })
     }
 
     pub async fn write(&self) -> Result<Lsn, String> {
@@ -64,15 +58,22 @@ impl<'a> NewPoint<'a> {
     }
 
     pub async fn archive(self, at: Lsn) -> Result<(), String> {
-        let Self { backups, name, place, timeline, made } = self;
+        let Self { backups, name, timeline, made } = self;
         let node = &backups.node;
         // PostgreSQL flushes a restore point only with the next commit.
         canary(node).await?;
-        flush(backups).await?;
+        let end = flush(backups).await?;
         let timeline = timeline.filter(|_| reign(node) == timeline);
         let timeline = timeline.ok_or("the writer changed meanwhile: try again")?;
         let point = RestorePoint { name: name.to_owned(), timeline, position: at, at: made };
-        asked(backups, move || quorate_backup::record_point(&*place.open()?, &point)).await?;
+        let mut recorded = Err("the writer changed meanwhile: try again".to_owned());
+        // An archive that is away gets the point from the other one later.
+        for archive in backups.existing().filter(|archive| archive.has(end)) {
+            let (place, point) = (archive.place()?, point.clone());
+            let record = move || quorate_backup::record_point(&*place.open()?, &point);
+            recorded = recorded.or(archive.asked(record).await);
+        }
+        recorded?;
         let because = Because::new("backup", format!("the restore point {name:?} is at {at}"));
         node.record(Change::Note { kind: "restore-point".to_owned(), because }).await;
         Ok(())

@@ -1,7 +1,7 @@
 //! Archiving beside nodes of older releases.
 
+use quorate_core::backup::ArchiveReport;
 use quorate_core::compatibility::FOLDER_FORMAT;
-use quorate_core::status::WriterStatus;
 
 use crate::node::Node;
 
@@ -14,6 +14,6 @@ pub(super) fn all_fill_holes(node: &Node) -> bool {
 }
 
 /// Whether a writer of release 0.2.0, which reports no folder, has begun to archive.
-pub(super) fn has_opened(word: &WriterStatus) -> bool {
+pub(super) fn has_opened(word: &ArchiveReport) -> bool {
     word.archived.as_ref().is_some_and(|archived| archived.end.0 > 0)
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use quorate_backup::{
     Feeder, FullFolders, Patience, Store, Unpack, periodic_listing, room_to_unpack,
 };
-use quorate_core::backup::{BackupRecord, Listing, SeedView, choose_seed};
+use quorate_core::backup::{ArchiveId, BackupRecord, Listing, SeedView, choose_seed};
 use quorate_core::copy_space::spare_bytes;
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::limits::{LOG_KEPT_AHEAD, LOG_KEPT_SHARE};
@@ -25,7 +25,7 @@ use quorate_postgres::{ServerOptions, Settings, StagedWal, checkpoint_end, clone
 use tokio::time::{sleep, timeout};
 
 use super::restore::explain;
-use super::{Backups, Place, apart, asked, check_own};
+use super::{Backups, apart, check_own};
 use crate::database::Database;
 use crate::hooks::ProgressLines;
 use crate::node::{Node, wall_millis};
@@ -93,7 +93,8 @@ impl<'a> Seed<'a> {
     ) -> Result<Self, String> {
         let node = &backups.node;
         let (me, state, options) = (node.parts.me, node.parts.consensus.state(), &database.options);
-        check_own(backups)?;
+        let archive = backups.archive(ArchiveId::First);
+        check_own(archive)?;
         check_commits(node)?;
         let archived = node.with_view(|view| observed::writer_word(view)?.archived.clone());
         archived.ok_or("the writer is not archiving")?.error.map_or(Ok(()), Err)?;
@@ -101,12 +102,13 @@ impl<'a> Seed<'a> {
             return Err("a delayed standby would not stream until its delay has passed".to_owned());
         }
         report("reading the archive".to_owned());
-        let (place, cluster) = (Place::of(node)?, Arc::clone(&state));
-        let (store, listing) = asked(backups, move || {
-            let store = place.open()?;
-            quorate_backup::own_listing(&*store, &cluster.authority).map(|it| (store, it))
-        })
-        .await?;
+        let (place, cluster) = (archive.place()?, Arc::clone(&state));
+        let (store, listing) = archive
+            .asked(move || {
+                let store = place.open()?;
+                quorate_backup::own_listing(&*store, &cluster.authority).map(|it| (store, it))
+            })
+            .await?;
         let home = options.data_dir.parent().unwrap_or(&options.data_dir);
         let disk = quorate_postgres::room_at(home).map_err(explain)?;
         let view = SeedView {

@@ -8,8 +8,7 @@ use quorate_core::{Moment, observed};
 use quorate_link::clock;
 use tokio::time::timeout;
 
-use super::{Backups, Place, apart, replaced, writable};
-use crate::node::Node;
+use super::{Archive, Backups, Place, apart, lock, replaced, writable};
 
 /// How often the node looks whether a proof is due, and repeats one that failed.
 const LOOK: Duration = Duration::from_secs(2);
@@ -25,22 +24,22 @@ const SILENCE_MAX: Duration = Duration::from_secs(120);
 const ERROR_CHARS_MAX: usize = 300;
 
 /// Runs until the process ends.
-pub(super) async fn run(backups: Arc<Backups>) {
+pub(super) async fn run(backups: Arc<Backups>, archive: Arc<Archive>) {
     let mut proved: Option<(Place, Moment)> = None;
     let mut failing_since = None;
     loop {
         quorate_tasks::tick(LOOK).await;
         // Without a writer, the last result holds for the election.
-        let Some(is_comparable) = another_node_archives(&backups.node) else { continue };
-        let place = writable(&backups, Duration::ZERO).await.ok().filter(|_| is_comparable);
+        let Some(is_comparable) = another_node_archives(&archive) else { continue };
+        let place = writable(&archive, Duration::ZERO).await.ok().filter(|_| is_comparable);
         let holds = |place: &Place| {
             proved.as_ref().is_some_and(|(of, until)| of == place && clock::now() < *until)
         };
         let mut error = None;
         if let Some(place) = place.filter(|place| !holds(place)) {
             error = tokio::select! {
-                result = prove(&backups, place.clone()) => result.err(),
-                () = replaced(&backups.node, Some(&place.to)) => continue,
+                result = prove(&backups, &archive, place.clone()) => result.err(),
+                () = replaced(&archive.node, archive.id, Some(&place.to)) => continue,
             };
             let is_bucket = matches!(location(&place.to), Ok(Location::Bucket(_)));
             let every = if is_bucket { BUCKET_EVERY } else { DIRECTORY_EVERY };
@@ -48,33 +47,40 @@ pub(super) async fn run(backups: Arc<Backups>) {
         }
         failing_since = error.as_ref().map(|_| failing_since.unwrap_or_else(clock::now));
         let lasts = failing_since.is_some_and(|since| clock::now().since(since) >= FAILURE_MIN);
-        backups.fitness.set_archive_error(error.filter(|_| lasts));
+        set_error(&backups, &archive, error.filter(|_| lasts));
     }
 }
 
+/// The node reports one error for both archives.
+fn set_error(backups: &Backups, archive: &Archive, error: Option<String>) {
+    *lock(&archive.access_error) = error.map(|error| archive.id.label(error));
+    let first = backups.archives.iter().find_map(|archive| lock(&archive.access_error).clone());
+    backups.fitness.set_archive_error(first);
+}
+
 /// Whether the writer is another node, and has no trouble with the archive. `None`: none serves.
-fn another_node_archives(node: &Node) -> Option<bool> {
-    node.with_view(|view| {
+fn another_node_archives(archive: &Archive) -> Option<bool> {
+    archive.node.with_view(|view| {
         let writer = observed::writer_word(view).filter(|writer| writer.serving)?;
-        let archives = writer.archived.as_ref().is_some_and(|it| it.error.is_none());
+        let archives = writer.archive(archive.id).archived.is_some_and(|it| it.error.is_none());
         Some(archives && view.state.authority.writer != Some(view.me))
     })
 }
 
 /// Finds the writer's files, and writes a test file. A call that hangs is awaited, because each
 /// further one would take another thread.
-async fn prove(backups: &Backups, place: Place) -> Result<(), String> {
-    let me = backups.node.parts.me.to_string();
+async fn prove(backups: &Backups, archive: &Archive, place: Place) -> Result<(), String> {
+    let me = archive.node.parts.me.to_string();
     let write = apart(move || Ok(quorate_backup::renew_probe(&*place.open()?, &me)?));
     let mut write = std::pin::pin!(write);
     loop {
         if let Ok(result) = timeout(SILENCE_MAX, &mut write).await {
             return result.map_err(|it| {
-                it.text.trim_end_matches('.').chars().take(ERROR_CHARS_MAX).collect()
+                it.of(archive.id).text.trim_end_matches('.').chars().take(ERROR_CHARS_MAX).collect()
             });
         }
-        if let Some(archives) = another_node_archives(&backups.node) {
-            backups.fitness.set_archive_error(archives.then(|| "it does not answer".to_owned()));
+        if let Some(archives) = another_node_archives(archive) {
+            set_error(backups, archive, archives.then(|| "it does not answer".to_owned()));
         }
     }
 }

@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
-use quorate_backup::{Access, Store, StoreError};
+use quorate_backup::{Access, Store, StoreError, env_file};
 use quorate_core::NodeId;
-use quorate_core::backup::{Listing, Location, location};
+use quorate_core::backup::{ArchiveId, Listing, Location, location};
 use quorate_core::state::State;
+use tokio::time::timeout;
 
 use super::folder::check_own;
-use super::{Backups, apart};
+use super::{Archive, apart};
 use crate::node::Node;
+use crate::shared::limits::ARCHIVE_ANSWER_WAIT;
 
 /// Where the cluster's archive is.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,18 +26,17 @@ pub(super) struct Place {
 
 impl Place {
     /// The archive that the cluster document names now.
-    pub(super) fn of(node: &Node) -> Result<Self, String> {
-        let to = node.parts.consensus.state().document().archive.to.clone().ok_or_else(|| {
-            "the cluster has no archive: set archive.to in the cluster document (`quorate config edit`)"
-                .to_owned()
-        })?;
-        Ok(Self::at(node, to))
+    pub(super) fn of(node: &Node, id: ArchiveId) -> Result<Self, String> {
+        let to = node.parts.consensus.state().document().archive.place(id).cloned();
+        Ok(Self::at(node, id, to.ok_or_else(|| id.absent())?))
     }
 
-    fn at(node: &Node, to: String) -> Self {
+    fn at(node: &Node, id: ArchiveId, to: String) -> Self {
         let state = node.parts.consensus.state();
-        let (env_file, encrypt_to) =
-            (Some(node.parts.archive_env.clone()), state.document().archive.encrypt_to.clone());
+        let (env_file, encrypt_to) = (
+            Some(node.parts.archive_env.with_file_name(env_file(id))),
+            state.document().archive.encrypt_to.clone(),
+        );
         let access = Access { env_file, key_file: None, encrypt_to };
         let moved = state.archive.moved.iter();
         let former = moved.flat_map(|m| [m.former.clone(), state.cluster_id.clone()]).collect();
@@ -86,28 +87,39 @@ impl Place {
 }
 
 /// Opens the cluster's archive.
-pub(super) async fn store(node: &Node) -> Result<Arc<dyn Store>, String> {
-    let place = Place::of(node)?;
+pub(super) async fn store(node: &Node, id: ArchiveId) -> Result<Arc<dyn Store>, String> {
+    let place = Place::of(node, id)?;
     Ok(apart(move || place.open()).await?)
+}
+
+/// Works on the second archive, if the cluster has one. Fails if that does not answer.
+pub(crate) async fn with_second_archive<T: Send + 'static>(
+    node: &Node,
+    work: impl FnOnce(Arc<dyn Store>) -> Result<T, quorate_backup::Error> + Send + 'static,
+) -> Result<Option<T>, String> {
+    let Ok(place) = Place::of(node, ArchiveId::Second) else { return Ok(None) };
+    let done = timeout(ARCHIVE_ANSWER_WAIT, apart(move || work(place.open()?))).await;
+    Ok(Some(done.map_err(|_| "the second archive does not answer".to_owned())??))
 }
 
 /// Lists the archive along the cluster's own history, whatever else lies in the folder.
 pub(super) async fn own_listing(
-    backups: &Backups,
+    archive: &Archive,
     store: &Arc<dyn Store>,
 ) -> Result<Listing, String> {
-    check_own(backups)?;
-    let (store, state) = (Arc::clone(store), backups.node.parts.consensus.state());
+    check_own(archive)?;
+    let (store, state) = (Arc::clone(store), archive.node.parts.consensus.state());
     Ok(apart(move || quorate_backup::own_listing(&*store, &state.authority)).await?)
 }
 
 /// Returns when the cluster document names another archive than `to`, which may never answer, or
 /// when the cluster moves to another folder.
-pub(super) async fn replaced(node: &Node, to: Option<&str>) {
+pub(super) async fn replaced(node: &Node, id: ArchiveId, to: Option<&str>) {
     let mut state = node.parts.consensus.watch();
     let folder = state.borrow().archive_folder().to_owned();
     let is_other = |state: &Arc<State>| {
-        state.document().archive.to.as_deref() != to || state.archive_folder() != folder
+        state.document().archive.place(id).map(String::as_str) != to
+            || state.archive_folder() != folder
     };
     let other = state.wait_for(is_other).await.is_ok();
     if !other {
@@ -122,18 +134,24 @@ pub(super) async fn replaced(node: &Node, to: Option<&str>) {
 ///
 /// # Errors
 /// The failure and a remedy.
-pub async fn probe(node: &Node, to: String, others: &[NodeId]) -> Result<(), String> {
-    let (me, place) = (node.parts.me.to_string(), Place::at(node, to));
+pub async fn probe(
+    node: &Node,
+    id: ArchiveId,
+    to: String,
+    others: &[NodeId],
+) -> Result<(), String> {
+    let (me, place) = (node.parts.me.to_string(), Place::at(node, id, to));
     let others: Vec<String> = others.iter().map(ToString::to_string).collect();
-    Ok(apart(move || Ok(quorate_backup::probe(&*place.unchecked()?, &me, &others)?)).await?)
+    let probed = apart(move || Ok(quorate_backup::probe(&*place.unchecked()?, &me, &others)?));
+    probed.await.map_err(|failure| failure.of(id).text)
 }
 
 /// Removes the test file of this node.
 ///
 /// # Errors
 /// The failure and a remedy.
-pub async fn end_probe(node: &Node, to: String) -> Result<(), String> {
-    let (me, place) = (node.parts.me.to_string(), Place::at(node, to));
+pub async fn end_probe(node: &Node, id: ArchiveId, to: String) -> Result<(), String> {
+    let (me, place) = (node.parts.me.to_string(), Place::at(node, id, to));
     Ok(apart(move || Ok(quorate_backup::end_probe(&*place.unchecked()?, &me)?)).await?)
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate_backup::Store;
 use quorate_backup::tables::{Contents, Row, Saved, Writer, file};
 use quorate_core::State;
-use quorate_core::backup::{BackupId, restorable_backups};
+use quorate_core::backup::{ArchiveId, BackupId, restorable_backups};
 use quorate_core::drill::Check;
 use quorate_core::tables::Table;
 use tokio::time::{sleep, timeout};
@@ -122,22 +122,26 @@ async fn save_table(
 /// Reads all items of the newest backup as a restore does. `None` if there is nothing to check.
 pub async fn check_tables(
     backups: &Backups,
+    id: ArchiveId,
     note: Arc<dyn Fn(String) + Send + Sync>,
 ) -> Option<Check> {
     if backups.node.parts.consensus.state().tables.is_unused() {
         return None;
     }
-    let seen = read_back(backups, note).await.transpose()?;
+    let seen = read_back(backups, id, note).await.transpose()?;
     let claim = "every item of the backup's quorum tables can be read".to_owned();
     Some(Check { claim, held: seen.is_ok(), seen: seen.unwrap_or_else(|why| why) })
 }
 
 async fn read_back(
     backups: &Backups,
+    id: ArchiveId,
     note: Arc<dyn Fn(String) + Send + Sync>,
 ) -> Result<Option<String>, String> {
-    let store = store(&backups.node).await?;
-    let newest = restorable_backups(&own_listing(backups, &store).await?).into_iter().next_back();
+    let store = store(&backups.node, id).await?;
+    let newest = restorable_backups(&own_listing(backups.archive(id), &store).await?)
+        .into_iter()
+        .next_back();
     let backup = newest.ok_or("the archive has no backup")?;
     let read = move || {
         let Some(contents) = Contents::read(&*store, backup)? else {

@@ -11,8 +11,8 @@ use quorate_backup::limits::OUTAGE_MAX;
 use quorate_backup::{CopyOptions, FullFolders, Patience, Retry, Store, periodic_listing};
 use quorate_core::authority::Inheritance;
 use quorate_core::backup::{
-    BackupId, BackupRecord, BackupSpec, Coverage, Gap, INCREMENTAL_SINCE, Kind, Listing,
-    Restorable, choose_parent, has_other_keys, restorable, restorable_backups,
+    ArchiveId, BackupId, BackupRecord, BackupSpec, Coverage, Gap, INCREMENTAL_SINCE, Kind, Listing,
+    Restorable, archive_for_backup, choose_parent, has_other_keys, restorable, restorable_backups,
 };
 use quorate_core::human_readable::{bytes, seconds};
 use quorate_core::state::{Change, State};
@@ -22,8 +22,9 @@ use quorate_postgres::{ROLE, checkpoint_end};
 use quorate_replication::{RelayOptions, RelaySocket};
 use tokio::time::{sleep, timeout};
 
+use super::coverage::is_closed;
 use super::{
-    Backups, Failure, Progress, Step, apart, check_own, chosen, copier, lock, own_listing,
+    Archive, Backups, Failure, Progress, Step, apart, check_own, chosen, copier, lock, own_listing,
     replaced, store, writable,
 };
 use crate::database::Database;
@@ -55,8 +56,9 @@ pub fn begin(backups: &Arc<Backups>, wanted: Kind) -> Result<Progress, String> {
     let database = node.parts.database.clone();
     let database =
         database.ok_or_else(|| format!("{me} is a witness: it has no data directory"))?;
-    super::Place::of(node)?;
-    check_own(backups)?;
+    let archive = Arc::clone(backups.for_backup());
+    archive.place()?;
+    check_own(&archive)?;
     if let Some((other, copying)) = copier(node) {
         return Err(format!("{other} is taking backup {}: wait until it ends", copying.backup));
     }
@@ -80,18 +82,24 @@ pub fn begin(backups: &Arc<Backups>, wanted: Kind) -> Result<Progress, String> {
         *taken = Some(begun.clone());
     }
     node.wake.notify_one();
-    quorate_tasks::spawn("backup", run_one(Arc::clone(backups), database, backup, wanted));
+    quorate_tasks::spawn("backup", run_one(Arc::clone(backups), archive, database, backup, wanted));
     Ok(begun)
 }
 
 /// Takes the backup and reports the result.
-async fn run_one(backups: Arc<Backups>, database: Arc<Database>, backup: BackupId, wanted: Kind) {
+async fn run_one(
+    backups: Arc<Backups>,
+    archive: Arc<Archive>,
+    database: Arc<Database>,
+    backup: BackupId,
+    wanted: Kind,
+) {
     let node = &backups.node;
     let began = clock::now();
-    let to = node.parts.consensus.state().document().archive.to.clone();
+    let to = archive.to();
     let taken = tokio::select! {
-        taken = take(&backups, &database, backup, wanted) => taken,
-        () = replaced(node, to.as_deref()) => {
+        taken = take(&backups, &archive, &database, backup, wanted) => taken,
+        () = replaced(node, archive.id, to.as_deref()) => {
             Err("the cluster uses another archive now".to_owned())
         }
     };
@@ -107,7 +115,8 @@ async fn run_one(backups: Arc<Backups>, database: Arc<Database>, backup: BackupI
             let omitted = backups.progress().and_then(|progress| progress.omitted);
             let kind = kind + &omitted.map(|it| format!(". It lacks {it}")).unwrap_or_default();
             let (size, stored) = (bytes(record.bytes), bytes(record.stored));
-            format!("{me} took backup {backup} in {took}: {size}, {stored} in the archive{kind}")
+            let noun = archive.id.noun();
+            format!("{me} took backup {backup} in {took}: {size}, {stored} in the {noun}{kind}")
         }
         Err(why) => format!("{me} could not take backup {backup}: {why}"),
     };
@@ -118,7 +127,7 @@ async fn run_one(backups: Arc<Backups>, database: Arc<Database>, backup: BackupI
     let because = Because::new("backup", text);
     node.record(Change::Note { kind: "backup".to_owned(), because }).await;
     if taken.is_ok() {
-        super::coverage::has_backup(node).await;
+        super::coverage::has_backup(&archive).await;
     }
     if taken.as_ref().is_ok_and(|taken| taken.record.parent.is_none()) {
         *lock(&backups.last_full) = Some(backup);
@@ -132,6 +141,13 @@ async fn run_one(backups: Arc<Backups>, database: Arc<Database>, backup: BackupI
 }
 
 impl Backups {
+    /// The archive into which a backup would go now.
+    pub(super) fn for_backup(&self) -> &Arc<Archive> {
+        self.archive(self.node.with_view(|view| {
+            archive_for_backup(&view.state.document().archive, observed::writer_word(view))
+        }))
+    }
+
     pub(super) fn change(&self, change: impl FnOnce(&mut Progress)) {
         if let Some(progress) = lock(&self.taken).as_mut() {
             change(progress);
@@ -154,12 +170,13 @@ fn patience(backups: Arc<Backups>, id: BackupId) -> Patience {
 
 async fn take(
     backups: &Arc<Backups>,
+    archive: &Archive,
     database: &Database,
     id: BackupId,
     wanted: Kind,
 ) -> Result<Taken, String> {
     let node = &backups.node;
-    let place = writable(backups, BACKUP_FOLDER_WAIT).await?;
+    let place = writable(archive, BACKUP_FOLDER_WAIT).await?;
     let state = node.parts.consensus.state();
     let spec = state.document().scheduled_backup();
     let keys = place.keys().to_vec();
@@ -175,7 +192,7 @@ async fn take(
     let on_progress = |done, total| {
         backups.change(|progress| (progress.done, progress.total) = (done, total));
     };
-    let options = CopyOptions { max_rate_mb: spec.max_rate_mb, parent };
+    let options = CopyOptions { max_rate_mb: spec.max_rate_mb, parent, threads: spec.threads };
     let socket = database.options.socket();
     let copied = quorate_backup::copy(
         &socket,
@@ -202,9 +219,9 @@ async fn take(
     let (mut reached, mut deadline) = (Lsn(0), clock::now() + wait);
     let mut ended = None;
     loop {
-        check_own(backups)?;
+        check_own(archive)?;
         let to = copied.to();
-        let (why, pause) = match archived_up_to(node) {
+        let (why, pause) = match archived_up_to(node, archive.id) {
             Ok(end) if end >= to => {
                 // A failed attempt may have written the record, so each retry must write the same
                 // one.
@@ -269,10 +286,10 @@ async fn parent(
 }
 
 /// The end of the archived WAL, as the writer reports it.
-fn archived_up_to(node: &Node) -> Result<Lsn, String> {
+fn archived_up_to(node: &Node, id: ArchiveId) -> Result<Lsn, String> {
     let writer = node.parts.consensus.state().authority.writer;
     let status = writer.and_then(|writer| node.parts.health.peers().remove(&writer)?.status);
-    let archived = status.and_then(|status| status.writer?.archived);
+    let archived = status.and_then(|status| status.writer?.archive(id).archived);
     let archived = archived.ok_or("no writer is archiving WAL")?;
     match archived.error {
         Some(error) => Err(error),
@@ -348,7 +365,8 @@ pub(super) async fn run(backups: Arc<Backups>) {
     loop {
         sleep(BACKUP_LOOK).await;
         let state = node.parts.consensus.state();
-        let to = state.document().archive.to.clone();
+        let archive = backups.for_backup();
+        let to = archive.to();
         let folder = state.archive_folder().to_owned();
         let keys = state.document().archive.encrypt_to.clone();
         let inherited = state.authority.inherited;
@@ -359,15 +377,15 @@ pub(super) async fn run(backups: Arc<Backups>) {
         let is_ours = || chosen(node, &[]).is_ok_and(|(name, _)| name == node.parts.me);
         let rests = memory.tried.is_some_and(|at| clock::now().since(at) < BACKUP_RETRY);
         let is_turn = to.is_some() && !rests && copier(node).is_none() && is_ours();
-        if !is_turn || writable(&backups, Duration::ZERO).await.is_err() {
+        if !is_turn || writable(archive, Duration::ZERO).await.is_err() {
             node.background.rest(&Task::BackupSchedule);
             continue;
         }
         let due = tokio::select! {
-            due = memory.is_due(&backups, &state) => due,
-            () = replaced(node, to.as_deref()) => continue,
+            due = memory.is_due(&backups, archive, &state) => due,
+            () = replaced(node, archive.id, to.as_deref()) => continue,
         };
-        backups.note(Task::BackupSchedule, &due.clone().map_err(super::Failure::from));
+        archive.note(Task::BackupSchedule, &due.clone().map_err(super::Failure::from));
         match due {
             Ok(None) => {}
             Ok(Some(why)) => {
@@ -384,15 +402,25 @@ pub(super) async fn run(backups: Arc<Backups>) {
 
 impl Memory {
     /// Why a backup is due. Reads the archive only if the local state suggests that one is.
-    async fn is_due(&mut self, backups: &Backups, state: &State) -> Result<Option<String>, String> {
+    async fn is_due(
+        &mut self,
+        backups: &Backups,
+        archive: &Archive,
+        state: &State,
+    ) -> Result<Option<String>, String> {
         let node = &backups.node;
         let spec = state.document().scheduled_backup();
-        let coverage = node.with_view(|view| observed::writer_word(view)?.coverage);
+        let coverage = archive.reported().coverage;
+        // After an outage, this archive gets the backups and the WAL that the other has.
+        let other = Some(backups.archive(archive.id.other()).reported());
+        let other = other.filter(|it| it.works(&state.document().archive));
+        let other = other.and_then(|it| it.coverage).filter(|it| it.since.is_some());
+        let is_coming = other.is_some_and(|it| !is_late(&spec, it.newest));
         let mut full = std::mem::take(&mut self.full);
-        if coverage.is_some_and(|coverage| is_late(&spec, coverage.newest)) {
+        if !is_coming && coverage.is_some_and(|coverage| is_late(&spec, coverage.newest)) {
             // The writer's summary may not have the last backup yet.
-            check_own(backups)?;
-            let (store, cluster) = (store(node).await?, node.parts.consensus.state());
+            check_own(archive)?;
+            let (store, cluster) = (store(node, archive.id).await?, node.parts.consensus.state());
             let list =
                 move || Ok((periodic_listing(&*store, &cluster.authority, &mut full)?, full));
             let (listing, full) = apart(list).await?;
@@ -410,13 +438,13 @@ impl Memory {
         }
         let writer = state.authority.writer;
         let status = writer.and_then(|writer| node.parts.health.peers().remove(&writer)?.status);
-        let gap = status.and_then(|status| status.writer?.archived?.gap);
+        let gap = status.and_then(|status| status.writer?.archive(archive.id).archived?.gap);
         let gap = gap.filter(|gap| self.covered != Some(*gap));
         let term = Some(state.authority.term);
         if gap.is_none() && self.searched == term {
             return Ok(None);
         }
-        let listing = own_listing(backups, &store(node).await?).await?;
+        let listing = own_listing(archive, &store(node, archive.id).await?).await?;
         if state.archive.moved.is_some() && restorable_backups(&listing).is_empty() {
             return Ok(Some("the archive's new folder has no backup yet".to_owned()));
         }
@@ -436,8 +464,9 @@ impl Memory {
             return Ok(Some(NEW_KEYS.to_owned()));
         }
         let is_covered = |gap: &Gap| listing.backups.iter().any(|backup| backup.from >= gap.to);
-        let open = gap.filter(|gap| !is_covered(gap)).or_else(|| unrestorable(&listing));
-        match open {
+        let open = gap.filter(|gap| !is_covered(gap) && !is_closed(&listing, *gap));
+        match open.or_else(|| unrestorable(&listing)) {
+            Some(_) if other.is_some() => Ok(None),
             Some(Gap { from, to }) => {
                 Ok(Some(format!("you cannot restore any WAL position from {from} to {to}")))
             }

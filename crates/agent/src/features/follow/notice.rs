@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_backup::Store;
 use quorate_core::state::{Claim, Folder, LeadChange, State};
 use tokio::time::{sleep, timeout};
 
@@ -10,6 +11,7 @@ use super::Following;
 use super::archive::{upgrades, with_store};
 use super::limits::{CLAIM_POLL, NOTICE_EVERY};
 use super::watch::yield_to_claim;
+use crate::features::backup;
 use crate::node::Node;
 
 /// Runs until the process ends. A store that hangs blocks only this task, and one thread.
@@ -95,12 +97,15 @@ async fn point_to_leader(
     let is_new = |claim: &Claim| posted.as_ref().is_none_or(|old| old.number != claim.number);
     let Some(folder) = folder else { return NOTICE_EVERY };
     let Some(claim) = theirs.filter(is_new) else { return CLAIM_POLL };
-    let written = with_store(&following.node, &folder, move |store| {
+    let leave = |store: Arc<dyn Store>, claim: Claim| {
         if quorate_backup::superseded(&*store)?.is_none_or(|old| old.timeline < claim.timeline) {
             quorate_backup::supersede(&*store, &claim)?;
         }
         Ok(claim)
-    });
-    *posted = written.await.ok();
+    };
+    let (node, copy) = (&following.node, claim.clone());
+    let first = with_store(node, &folder, move |store| leave(store, claim)).await;
+    let second = backup::with_second_archive(node, move |store| leave(store, copy)).await;
+    *posted = first.ok().filter(|_| second.is_ok());
     NOTICE_EVERY
 }

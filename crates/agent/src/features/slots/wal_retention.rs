@@ -193,15 +193,16 @@ fn streaming(node: &Node) -> BTreeSet<NodeId> {
     })
 }
 
-/// How far the archive is, as the writer reports; `None` while the cluster has none.
+/// How far the archive is, as the writer reports; `None` while the cluster has none. Of two archives the
+/// one that is ahead counts, because the other can get the WAL from it.
 fn archived(node: &Node, state: &State) -> Option<CopyEnd> {
-    state.document().archive.to.clone().filter(|_| state.lead.leads())?;
     let writer = state.authority.writer;
-    let status = writer.and_then(|writer| node.parts.health.peers().remove(&writer)?.status);
-    let archived = status.and_then(|status| status.writer?.archived);
-    // A writer that has not reached the archive yet does not know.
-    let end = archived.map(|archived| archived.end).filter(|end| end.0 > 0);
-    Some(end.map_or(CopyEnd::Unheard, CopyEnd::At))
+    let report =
+        writer.and_then(|writer| node.parts.health.peers().remove(&writer)?.status?.writer);
+    // A writer that has not reached an archive yet does not know.
+    let end = |id| Some(report.as_ref()?.archive(id).archived?.end).filter(|end| end.0 > 0);
+    let furthest = state.document().archive.ids().map(end).max().filter(|_| state.lead.leads())?;
+    Some(furthest.map_or(CopyEnd::Unheard, CopyEnd::At))
 }
 
 #[cfg(test)]

@@ -3,14 +3,18 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use super::*;
-use crate::codec::Packer;
+use crate::frames::FramePacker;
 use crate::limits::{CHUNK, FRAME_BYTES};
 
 impl Backup {
     /// Stores the data directory in frames that end anywhere in headers and files.
     fn in_frames(bytes: usize) -> Self {
         let (mut this, tar) = (Self::new(), tar(&BASE, &[]));
-        let frames = tar.chunks(bytes).flat_map(|frame| zstd::encode_all(frame, 1).unwrap());
+        // Frames that state their size are read in parallel. Releases before 0.7.0 state none.
+        let frames = tar.chunks(bytes).flat_map(|frame| match bytes % 2 {
+            0 => zstd::bulk::compress(frame, 1).unwrap(),
+            _ => zstd::encode_all(frame, 1).unwrap(),
+        });
         this.put_raw("base.tar.zst", &frames.collect::<Vec<u8>>());
         this
     }
@@ -54,7 +58,7 @@ const LATE: u64 = 305_000;
 
 #[test]
 fn a_restore_continues_after_each_kill_with_any_frames() {
-    for frame in [100, 512, 540, 3000, usize::MAX] {
+    for frame in [100, 512, 540, 541, 3000, usize::MAX] {
         let backup = Backup::in_frames(frame);
         for bytes in [1, 300_000, 300_001, 300_030, LATE, 308_229] {
             assert!(!backup.unpack_until(bytes));
@@ -129,7 +133,7 @@ fn a_plain_zstd_reader_takes_all_frames() {
     let backup = Backup::new();
     let store = &*backup.world.store;
     let content = vec![7; 2 * FRAME_BYTES as usize + 5];
-    let mut packer = Packer::new(store, "backup/a.zst").unwrap().in_frames();
+    let mut packer = FramePacker::new(store, "backup/a.zst", 0, 2).unwrap();
     content.chunks(CHUNK).try_for_each(|chunk| packer.write(chunk)).unwrap();
     packer.finish().unwrap();
     assert!(zstd::decode_all(store.read("backup/a.zst").unwrap()).unwrap() == content);

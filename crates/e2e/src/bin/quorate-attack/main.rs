@@ -46,6 +46,9 @@ struct Options {
     /// Also use backups, a stream, a follower and a quorum table, and check them after each round.
     #[arg(long)]
     with_features: bool,
+    /// Also archive to a bucket with random faults, and restore from each archive alone after each round.
+    #[arg(long, requires = "with_features")]
+    with_bucket: bool,
     /// Also run a batch job on a table of four times the buffers, and check it after each round.
     #[arg(long)]
     with_data: bool,
@@ -133,6 +136,7 @@ fn attack(options: &Options) -> Result<Attack> {
         without_fsync: options.without_fsync,
         settings: options.set.clone(),
         with_features: options.with_features,
+        with_bucket: options.with_bucket,
         with_data: options.with_data,
         lived_in: options.lived_in,
         with_slowness: options.with_slowness,

@@ -68,6 +68,8 @@ pub(crate) enum Bench {
     Backup(backup::Options),
     /// A restore of one table and an undo, compared with a whole restore, and with pgBackRest and pg_dump.
     Undo(backup::one_table::Options),
+    /// Backup and restore with a distant bucket, compared with pgBackRest, and the cost of a second archive.
+    Bucket(backup::bucket::Options),
     /// Apply speed, replication lag, memory and a join of regions, compared with a subscription.
     Regions(regions::Options),
     /// Speed, repair and memory of quorum tables, compared with dynalite.
@@ -154,6 +156,7 @@ fn main() -> Result<()> {
         Bench::PassBytes { server } => gateway::bare::run(&server),
         Bench::Backup(options) => backup::run(&options),
         Bench::Undo(options) => backup::one_table::run(&options),
+        Bench::Bucket(options) => backup::bucket::run(&options),
         Bench::Lag(options) => lag::run(&options),
         Bench::Regions(options) => regions::run(&options),
         Bench::Tables(options) => tables::run(&options),

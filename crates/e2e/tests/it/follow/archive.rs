@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::cable::Mode;
+use quorate_e2e::seaweed::{Seaweed, TO};
 use quorate_e2e::{Cluster, Scenario, check};
 
 use super::{
@@ -11,7 +12,6 @@ use super::{
     start_follower, status, wait_status,
 };
 use crate::backup_stores::emulators::{keygen, write_env};
-use crate::seaweed::{Seaweed, TO};
 
 /// Gives a cluster an archive with a backup. Returns its folder.
 pub(super) fn archive(cluster: &Cluster) -> Result<String> {

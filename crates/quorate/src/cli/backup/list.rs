@@ -1,39 +1,59 @@
 //! `quorate backup list`: shows what can be restored.
 
 use std::fmt::Write as _;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result, bail};
 use quorate_agent::features::backup::archive_report;
 use quorate_agent::node::wall_millis;
-use quorate_api::backups::{BackupLine, Backups, BackupsReport};
+use quorate_api::backups::{BackupLine, Backups, BackupsReport, SecondBackups};
 use quorate_backup::{History, RestorePoint};
-use quorate_core::backup::Kind;
+use quorate_core::backup::{ArchiveId, Gap, Kind, Reason, Span};
 use quorate_core::drill::LastRestore;
 use quorate_core::human_readable::{bytes, clock, seconds, table};
 use quorate_core::state::WallMillis;
 use quorate_core::visible;
 
 use crate::cli::archive::{self, ArchiveArgs, Opened};
-use crate::cli::{Global, api_client};
+use crate::cli::{Global, api_client, config};
 
 /// The newest restore points that the text shows. The JSON has all.
 const POINTS_SHOWN: usize = 20;
 
-pub(super) async fn list(global: &Global, archive: Option<PathBuf>) -> Result<()> {
-    let has_cluster = archive.is_none();
-    let report: BackupsReport = if has_cluster {
-        api_client::call::<Backups>(global, ()).await?
-    } else {
-        let args = ArchiveArgs { archive, key_file: None };
-        let Opened { store, catalog, .. } = archive::open(global, &args, None).await?;
-        archive::apart(&store, move |store| archive_report(&**store, &catalog)).await?
+/// The text shows both archives of a cluster, and the JSON one.
+pub(super) async fn list(global: &Global, args: &ArchiveArgs) -> Result<()> {
+    let first = show(global, args).await;
+    let wants_both = args.archive.is_none() && !args.second && !global.json;
+    if !wants_both
+        || !config::current(global).await.is_ok_and(|it| it.document.archive.second.to.is_some())
+    {
+        return first;
+    }
+    println!();
+    let second = show(global, &ArchiveArgs { second: true, ..args.clone() }).await;
+    match (first, second.context("second archive")) {
+        (Err(first), Err(second)) => bail!("{first:#}\n{second:#}"),
+        (first, second) => first.and(second),
+    }
+}
+
+async fn show(global: &Global, args: &ArchiveArgs) -> Result<()> {
+    let has_cluster = args.archive.is_none();
+    let report: BackupsReport = match (has_cluster, args.id()) {
+        (true, ArchiveId::First) => api_client::call::<Backups>(global, ()).await?,
+        (true, ArchiveId::Second) => api_client::call::<SecondBackups>(global, ()).await?,
+        (false, _) => {
+            let opened = archive::open(global, args, None).await?;
+            let (reasons, Opened { store, catalog, .. }) = (opened.reasons(args).await?, opened);
+            archive::apart(&store, move |store| archive_report(&**store, &catalog, &reasons))
+                .await?
+        }
     };
     if global.json {
         println!("{}", serde_json::to_string_pretty(&report)?);
     } else {
-        print!("{}", visible::lines(&picture(&report, has_cluster, wall_millis())));
+        let second = if has_cluster && args.second { "second " } else { "" };
+        print!("{second}{}", visible::lines(&picture(&report, has_cluster, wall_millis())));
     }
     Ok(())
 }
@@ -52,7 +72,12 @@ fn picture(report: &BackupsReport, has_cluster: bool, now: WallMillis) -> String
     if spans.is_empty() {
         out += "you cannot restore anything yet: `quorate backup` takes the first backup\n";
     }
-    for (i, span) in spans.iter().enumerate() {
+    // The WAL after a monthly backup, for example, has expired on purpose. The table shows such backups.
+    let is_alone = |span: &Span| {
+        let line = report.backups.iter().find(|line| line.record.id == span.backup);
+        Some(span) != spans.last() && line.is_some_and(|line| line.is_alone && line.kept.is_none())
+    };
+    for (i, span) in spans.iter().enumerate().filter(|(_, span)| !is_alone(span)) {
         let is_cut = report.restorable.gaps.iter().any(|gap| gap.from == span.until);
         let until = match (lag, i + 1 == spans.len() && !is_cut) {
             (Some(lag), true) if lag.is_zero() => "now".to_owned(),
@@ -68,7 +93,8 @@ fn picture(report: &BackupsReport, has_cluster: bool, now: WallMillis) -> String
         };
         let _ = writeln!(out, "you can restore any moment from {} to {until}", clock(span.since));
     }
-    for gap in &report.restorable.gaps {
+    let is_meant = |gap: &&Gap| spans.iter().any(|span| span.until == gap.from && is_alone(span));
+    for gap in report.restorable.gaps.iter().filter(|gap| !is_meant(gap)) {
         let _ = writeln!(out, "you cannot restore WAL positions {} to {}", gap.from, gap.to);
     }
     if let Some(error) = archived.and_then(|archived| archived.error.as_ref()) {
@@ -81,7 +107,17 @@ fn picture(report: &BackupsReport, has_cluster: bool, now: WallMillis) -> String
         let _ = writeln!(out, "{node} is taking a backup");
     }
     if !report.backups.is_empty() {
-        let head = ["BACKUP", "KIND", "FROM", "TOOK", "DATA", "STORED", "WAL SINCE", "RESTORABLE"];
+        let head = [
+            "BACKUP",
+            "KIND",
+            "FROM",
+            "TOOK",
+            "DATA",
+            "STORED",
+            "WAL SINCE",
+            "RESTORABLE",
+            "KEPT FOR",
+        ];
         let mut rows = vec![head.map(str::to_owned).to_vec()];
         rows.extend(report.backups.iter().map(row));
         let _ = write!(out, "\n{}", table(&rows));
@@ -149,7 +185,10 @@ fn row(line: &BackupLine) -> Vec<String> {
         }
         .to_owned(),
     ];
-    row.extend(line.kept.as_ref().map(|kept| format!("kept: {}", kept.because)));
+    // Without its cluster, an archive shows only some reasons.
+    let kept = line.kept.as_ref().map(|kept| Reason::Kept(kept.because.clone()).to_string());
+    let kept = kept.filter(|kept| !line.kept_for.contains(kept));
+    row.push(Vec::from_iter(line.kept_for.iter().cloned().chain(kept)).join(", "));
     row
 }
 
@@ -185,7 +224,14 @@ mod tests {
                 ..Archived::up_to(TimelineId(2), Lsn(0x2_0000_0000))
             }),
             restorable: Restorable { spans: vec![span], gaps: Vec::new() },
-            backups: vec![BackupLine { record, wal: 1 << 30, restorable: true, kept: None }],
+            backups: vec![BackupLine {
+                record,
+                wal: 1 << 30,
+                restorable: true,
+                kept: None,
+                kept_for: vec!["the last 14 days".to_owned(), "monthly 2026-12".to_owned()],
+                is_alone: false,
+            }],
             copies: None,
             drill: None,
             points: Vec::new(),
@@ -198,8 +244,8 @@ archive /mnt/backups/01e708636741a49d, written by n1
 you can restore any moment from 2026-12-21 02:30:38.000Z to 700 ms ago
 no restore drill has run yet
 
-BACKUP            KIND  FROM  TOOK  DATA    STORED    WAL SINCE  RESTORABLE
-20261221T023000Z  full  n3    38 s  2.0 GB  412.0 MB  1.0 GB     yes
+BACKUP            KIND  FROM  TOOK  DATA    STORED    WAL SINCE  RESTORABLE  KEPT FOR
+20261221T023000Z  full  n3    38 s  2.0 GB  412.0 MB  1.0 GB     yes         the last 14 days, monthly 2026-12
 ";
         assert_eq!(text, expected);
         if let Some(archived) = &mut report.archived {
@@ -219,6 +265,10 @@ BACKUP            KIND  FROM  TOOK  DATA    STORED    WAL SINCE  RESTORABLE
         report.restorable.gaps.push(Gap { from: Lsn(0x2_0000_0000), to: Lsn(0x3_0000_0000) });
         let text = picture(&report, true, since + 3_600_000);
         assert!(text.contains("02:30:38.000Z to WAL position 2/0\n"), "WAL is missing: {text}");
+        report.restorable.spans.push(Span { backup: self::record("20270101T023000Z").id, ..span });
+        report.backups[0].is_alone = true;
+        let text = picture(&report, true, since + 3_600_000);
+        assert!(!text.contains("2/0 to 3/0") && text.matches("any moment").count() == 1, "{text}");
         report.restorable = Restorable::default();
         assert!(picture(&report, true, since).contains("you cannot restore anything yet"));
     }

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, anyhow};
 use quorate_backup::tables::Contents;
 use quorate_backup::{Error, Follow, Request, Verified};
-use quorate_core::backup::{BackupId, BackupRecord, Listing, usable};
+use quorate_core::backup::{BackupId, BackupRecord, Listing, is_alone, usable};
 use quorate_core::human_readable::bytes;
 use quorate_wal::Goal;
 use serde_json::json;
@@ -20,7 +20,7 @@ pub(super) async fn verify(
     id: Option<BackupId>,
     args: &ArchiveArgs,
 ) -> Result<()> {
-    let mut opened = archive::open(global, args, None).await?;
+    let mut opened = archive::open_alone(global, args, None).await?;
     let backup = choose(&opened.catalog.listing, id)?;
     let is_on =
         |history: &&quorate_core::backup::Lineage| history.holds(backup.timeline, backup.to);
@@ -49,7 +49,12 @@ pub(super) async fn verify(
     };
     let (listing, end) = (&opened.catalog.listing, opened.catalog.end());
     // The WAL after a backup that is only kept has expired.
-    let is_short = |id: &BackupId, until| until < end && !listing.kept.contains_key(id);
+    let reasons = opened.reasons(args).await?;
+    let is_short = |id: &BackupId, until| {
+        until < end
+            && !listing.kept.contains_key(id)
+            && !reasons.get(id).is_some_and(|why| is_alone(why))
+    };
     let older = usable(listing).into_iter().rev().map(|backup| (backup.record.id, backup.until));
     let mut checked = [(name, until)].into_iter().chain(older.filter(|_| id.is_none()));
     if let Some((short, at)) = checked.find(|(id, until)| is_short(id, *until)) {

@@ -94,6 +94,11 @@ pub(in crate::cli) fn adapt(document: &mut Document, me: NodeId) -> Vec<String> 
     if let Some(node) = document.backup.from.take_if(|node| *node != me) {
         notes.push(format!("backup.from is gone: set it again once {node} has joined"));
     }
+    if let Some(to) = std::mem::take(&mut document.archive.second).to {
+        notes.push(format!(
+            "the second archive {to} is gone: set archive.second.to if this cluster needs one"
+        ));
+    }
     let before = document.postgresql.len();
     document.postgresql.retain(|name, _| !OWN_ARCHIVE.contains(&name.as_str()));
     if document.postgresql.len() < before {

@@ -88,7 +88,7 @@ pub(super) async fn deliver(global: &Global, args: &RestoreArgs, wanted: &Wanted
     let (delivered, shown) = scratch.during(work).await?;
     if global.json {
         let (mut result, restored) = (serde_json::to_value(&delivered)?, shown.json());
-        for field in ["backup", "replayed", "last_commit", "target", "notes"] {
+        for field in ["backup", "replayed", "last_commit", "target", "notes", "archive"] {
             result[field] = restored[field].clone();
         }
         println!("{result}");

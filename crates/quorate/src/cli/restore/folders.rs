@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Result, anyhow};
-use quorate_backup::{Access, Plan};
+use quorate_backup::Plan;
 use quorate_core::TimelineId;
 use quorate_wal::Goal;
 
@@ -11,7 +11,7 @@ use super::Recovery;
 use super::source::{plan, with_earlier_folders};
 use crate::cli::Global;
 use crate::cli::api_client::Failure;
-use crate::cli::archive::{self, Located, Opened, Superseded};
+use crate::cli::archive::{self, ArchiveArgs, Located, Opened, Superseded};
 
 const INSIST: &str = "To restore that folder without the later commits, add --this-folder";
 
@@ -25,14 +25,24 @@ struct Candidate {
 /// Plans in the first folder that can show the moment. Fails with the obstacle in the first folder.
 pub(super) async fn find(
     global: &Global,
-    (location, access): (&Path, &Access),
+    (location, args): (&Path, &ArchiveArgs),
     recovery: &Recovery,
 ) -> Result<(Opened, Plan)> {
+    let access = &args.access(global, args.id());
     let located = archive::locate(location, access).await?;
     let mut failure = None;
     for Candidate { folder, note } in candidates(&located, recovery)? {
         let planned = async {
-            let opened = archive::read(located.to.clone(), &folder, access).await?;
+            let opened = archive::read_quickly(located.to.clone(), &folder, access).await?;
+            let opened = match &recovery.fallback_archive {
+                Some(other) => {
+                    let access = args.access(global, args.id().other());
+                    let to = archive::normal(other)?;
+                    let to = to.strip_suffix(&format!("/{folder}")).unwrap_or(&to).to_owned();
+                    opened.with_fallback(archive::read_quickly(to, &folder, &access).await?).await?
+                }
+                None => opened.patient(),
+            };
             let opened = opened.on_timeline(recovery.timeline.map(TimelineId)).await?;
             anyhow::Ok((plan(global, &opened, recovery.request()).await?, opened))
         };

@@ -54,6 +54,8 @@ pub(in crate::cli) struct Shown {
     /// The directories of tablespaces that do not lie beside the data directory.
     pub(in crate::cli) tablespaces: BTreeMap<String, PathBuf>,
     target: String,
+    /// The folder that was read first.
+    archive: String,
     timeline: TimelineId,
     /// The time to unpack the backup.
     copied: Duration,
@@ -138,8 +140,12 @@ impl Source {
         }
         let (archive, plan) = match &archive.archive {
             Some(location) => {
-                let access = archive::access(global, archive.key_file.clone());
-                Box::pin(folders::find(global, (location, &access), recovery)).await?
+                Box::pin(folders::find(global, (location, archive), recovery)).await?
+            }
+            None if recovery.fallback_archive.is_some() => {
+                bail!(
+                    "--fallback-archive needs --archive: a cluster's own archives are used without it"
+                )
             }
             None => {
                 let own = archive::open(global, archive, recovery.timeline.map(TimelineId)).await?;
@@ -148,7 +154,7 @@ impl Source {
                 (own, plan)
             }
         };
-        Ok(Self { archive, plan, recovery: recovery.clone(), target })
+        Ok(Self { archive, plan, recovery: recovery.clone(), target }.announced(global))
     }
 
     /// The moment before a position, from one backup of an archive that is open.
@@ -161,7 +167,14 @@ impl Source {
         let recovery =
             Recovery { to: Some(Goal::Position(at)), backup: Some(backup), ..Recovery::default() };
         let plan = plan(global, &archive, recovery.request()).await?;
-        Ok(Self { archive, plan, recovery, target: at.to_string() })
+        Ok(Self { archive, plan, recovery, target: at.to_string() }.announced(global))
+    }
+
+    fn announced(self, global: &Global) -> Self {
+        if let Some(choice) = &self.archive.choice {
+            say(global, &format!("reading {choice}"));
+        }
+        self
     }
 
     /// Lets a held server replay up to a later stop.
@@ -235,6 +248,7 @@ impl Source {
                         backup,
                         tablespaces,
                         target,
+                        archive: self.archive.store.place(""),
                         timeline,
                         copied,
                         notes,
@@ -364,13 +378,13 @@ fn progress(global: Global, id: BackupId, size: u64, left_out: u64) -> impl FnMu
 
 impl Shown {
     pub(in crate::cli) fn json(&self) -> Value {
-        let Self { backup, copied, past, target, timeline, notes, .. } = self;
+        let Self { backup, copied, past, target, timeline, notes, archive, .. } = self;
         // A restore that misses its target is an error, so `missed` is always null.
         json!({
             "backup": backup, "data_dir": past.options.data_dir, "socket_dir": past.options.run_dir,
             "replayed": past.replayed, "last_commit": past.last_commit, "missed": null,
             "copy_ms": copied.as_millis() as u64, "target": target, "timeline": timeline,
-            "notes": notes,
+            "notes": notes, "archive": archive,
         })
     }
 

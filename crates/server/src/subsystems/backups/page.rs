@@ -3,7 +3,8 @@
 use maud::{Markup, html};
 use quorate_api::status::ClusterStatus;
 use quorate_core::alert::Rule;
-use quorate_core::backup::Standing;
+use quorate_core::backup::{ArchiveId, Standing};
+use quorate_core::drill::Drill;
 use quorate_core::human_readable::bytes;
 
 use crate::context::Panel;
@@ -16,7 +17,6 @@ pub(crate) fn panel(status: &ClusterStatus) -> Panel {
     Panel { area: "backups", title: "Backups", line, details: backups(status) }
 }
 
-/// Shows the restorable moments, the newest backup, and the last restore drill.
 fn backups(status: &ClusterStatus) -> Markup {
     let Some(standing) = &status.backups else {
         let text = "The cluster has no archive. Set `archive.to` to make restores possible.";
@@ -24,7 +24,26 @@ fn backups(status: &ClusterStatus) -> Markup {
     };
     let copying = status.nodes.iter().find_map(|(n, m)| Some((n, m.status.as_ref()?.copying?)));
     html! {
-        p { (label(standing, status)) " " (prose(&standing.reach())) "." }
+        @if let Some((node, copying)) = copying {
+            p { (tag(Level::Notice, "running")) " " (node) " is taking a backup: "
+                (bytes(copying.done)) " of " (bytes(copying.total.max(copying.done))) "." }
+        }
+        (archive(ArchiveId::First, standing, status))
+        @if let Some(standing) = &status.second_archive {
+            h3 { "Second archive" }
+            (archive(ArchiveId::Second, standing, status))
+        }
+        p { "After a mistake, log in and see "
+            a href="/page/transactions" { "the last hour's large transactions" } "." }
+    }
+}
+
+/// Shows the restorable moments, the newest backup, and the last restore drill.
+fn archive(id: ArchiveId, standing: &Standing, status: &ClusterStatus) -> Markup {
+    let no_drill =
+        format!("No restore drill has run yet: `quorate drill {}`.", Drill::restoring(id));
+    html! {
+        p { (label(id, standing, status)) " " (prose(&standing.reach())) "." }
         @if let Some(error) = standing.archived.as_ref().and_then(|a| a.error.as_ref()) {
             p { (tag(Level::Warning, "behind")) " " (prose(error)) }
         }
@@ -32,24 +51,19 @@ fn backups(status: &ClusterStatus) -> Markup {
             p { "Backups: " (coverage.backups) ". The newest began "
                 (moment(newest.unix_seconds() * 1000)) " and unpacks to " (bytes(coverage.bytes)) "." }
         }
-        @if let Some((node, copying)) = copying {
-            p { (tag(Level::Notice, "running")) " " (node) " is taking a backup: "
-                (bytes(copying.done)) " of " (bytes(copying.total.max(copying.done))) "." }
-        }
         p { @match &standing.drill {
-            None => { (plain("unproved")) " " (prose("No restore drill has run yet: `quorate drill restore`.")) },
+            None => { (plain("unproved")) " " (prose(&no_drill)) },
             Some(drill) => {
                 @if drill.passed { (tag(Level::Good, "proved")) } @else { (tag(Level::Critical, "failed")) }
                 " The restore drill of " (moment(drill.at)) " " (prose(&drill.sentence)) "."
             },
         } }
-        p { "After a mistake, log in and see "
-            a href="/page/transactions" { "the last hour's large transactions" } "." }
     }
 }
 
-fn label(standing: &Standing, status: &ClusterStatus) -> Markup {
-    match (standing.coverage, status.finding(Rule::BackupMissing.as_str())) {
+fn label(id: ArchiveId, standing: &Standing, status: &ClusterStatus) -> Markup {
+    let mut missing = status.findings.iter().filter(|it| it.id == Rule::BackupMissing.as_str());
+    match (standing.coverage, missing.find(|it| ArchiveId::of_subject(&it.subject) == id)) {
         (None, _) => plain("unknown"),
         (Some(_), None) => tag(Level::Good, "ok"),
         (Some(coverage), Some(finding)) => {

@@ -9,10 +9,10 @@ use quorate_api::backups::{
     ArchiveMoved, ArchiveProbeRequest, BackupKeepRequest, BackupNamed, BackupProgress,
     BackupRequest, Backups, CreateRestorePoint, ExpireBackups, ExpireRequest, FlushArchive,
     Flushed, KeepBackup, NewArchiveFolder, NewRestorePoint, ProbeArchive, ReplaceDatabase,
-    ReplaceRequest, RestorePointRequest, TakeBackup,
+    ReplaceRequest, RestorePointRequest, SecondBackups, TakeBackup,
 };
 use quorate_api::cluster::{FormerTerm, NodeQuery, OnNode};
-use quorate_core::backup::{Kept, Kind};
+use quorate_core::backup::{ArchiveId, Kept, Kind};
 use quorate_core::document::Document;
 use quorate_core::state::{ArchiveChange, Change, folder_name};
 use quorate_core::{Because, NodeId};
@@ -30,6 +30,7 @@ const NODE_WAIT: Duration = Duration::from_secs(25);
 pub(crate) fn routes() -> Routes {
     Routes::default()
         .on::<Backups>(list)
+        .on::<SecondBackups>(list_second)
         .on::<TakeBackup>(begin)
         .on::<BackupProgress>(progress)
         .on::<FlushArchive>(flush)
@@ -46,7 +47,14 @@ async fn list(api: Api, (): ()) -> Reply<Backups> {
     if api.node.parts.database.is_none() {
         return send::<Backups>(&api, writer_name(&api)?, &()).await;
     }
-    backup::report(&api.agent.backups).await.map_err(refused)
+    backup::report(&api.agent.backups, ArchiveId::First).await.map_err(refused)
+}
+
+async fn list_second(api: Api, (): ()) -> Reply<SecondBackups> {
+    if api.node.parts.database.is_none() {
+        return send::<SecondBackups>(&api, writer_name(&api)?, &()).await;
+    }
+    backup::report(&api.agent.backups, ArchiveId::Second).await.map_err(refused)
 }
 
 async fn begin(api: Api, ask: BackupRequest) -> Reply<TakeBackup> {
@@ -103,7 +111,8 @@ async fn point(api: Api, ask: RestorePointRequest) -> Reply<CreateRestorePoint> 
 
 async fn expire(api: Api, ask: ExpireRequest) -> Reply<ExpireBackups> {
     let work = |_| async {
-        backup::expire_for_operator(&api.agent.backups, ask.dry_run).await.map_err(refused)
+        let id = ArchiveId::of(ask.second);
+        backup::expire_for_operator(&api.agent.backups, id, ask.dry_run).await.map_err(refused)
     };
     on_writer::<ExpireBackups, _>(&api, &ask, work).await
 }
@@ -136,11 +145,12 @@ async fn probe(api: Api, ask: ArchiveProbeRequest) -> Reply<ProbeArchive> {
     if let Some(reply) = forward::<ProbeArchive>(&api, Some(ask.node), &ask).await {
         return reply;
     }
-    let ArchiveProbeRequest { node, to, others, end } = ask;
+    let ArchiveProbeRequest { node, to, others, end, second } = ask;
+    let id = ArchiveId::of(second);
     let probed = async {
         match end {
-            true => backup::end_probe(&api.node, to).await,
-            false => backup::probe(&api.node, to, &others).await,
+            true => backup::end_probe(&api.node, id, to).await,
+            false => backup::probe(&api.node, id, to, &others).await,
         }
     };
     match timeout(PROBE_WAIT, probed).await {
@@ -153,7 +163,7 @@ async fn probe(api: Api, ask: ArchiveProbeRequest) -> Reply<ProbeArchive> {
     Ok(OnNode { node })
 }
 
-/// Checks that every data node can use the archive that a new document names, and that all see the
+/// Checks that every data node can use each archive that a new document names, and that all see the
 /// same one. Returns a note for each node that does not answer: a lost archive can be replaced
 /// while a node is down.
 ///
@@ -164,13 +174,20 @@ pub(crate) async fn check_archive(
     before: &Document,
     after: &Document,
 ) -> Result<Vec<String>, Problem> {
-    let Some(to) = after.archive.to.as_ref().filter(|to| before.archive.to.as_ref() != Some(to))
-    else {
-        return Ok(Vec::new());
-    };
+    let mut notes = Vec::new();
+    for id in after.archive.ids().filter(|id| before.archive.place(*id) != after.archive.place(*id))
+    {
+        let to = after.archive.place(id).cloned().unwrap_or_default();
+        notes.extend(check_place(api, id, &to).await?);
+    }
+    Ok(notes)
+}
+
+async fn check_place(api: &Api, id: ArchiveId, to: &str) -> Result<Vec<String>, Problem> {
+    let second = id == ArchiveId::Second;
     let ask = |node: NodeId, others: &[NodeId], end: bool| {
-        let (to, others) = (to.clone(), others.to_vec());
-        let asked = probe(api.clone(), ArchiveProbeRequest { node, to, others, end });
+        let (to, others) = (to.to_owned(), others.to_vec());
+        let asked = probe(api.clone(), ArchiveProbeRequest { node, to, others, end, second });
         async move {
             let answer = timeout(NODE_WAIT, asked).await;
             answer.unwrap_or_else(|_| Err(unavailable(format!("{node} does not answer"))))
@@ -189,7 +206,8 @@ pub(crate) async fn check_archive(
                 for node in done.into_iter().chain([node]) {
                     let _ = ask(node, &[], true).await;
                 }
-                return Err(Problem(status, format!("archive.to: {node} cannot use {to}: {why}")));
+                let setting = id.setting();
+                return Err(Problem(status, format!("{setting}: {node} cannot use {to}: {why}")));
             }
         }
     }

@@ -18,6 +18,7 @@ use crate::table::{markdown, median, seconds};
 use load::{Samples, archived, percentile, pgbench, wal_end};
 use pgbackrest::{PgBackRest, pg_ctl};
 
+pub(crate) mod bucket;
 mod load;
 pub(crate) mod one_table;
 mod pgbackrest;

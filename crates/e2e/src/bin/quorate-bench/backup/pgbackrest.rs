@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use quorate_e2e::cluster::Node;
+use quorate_e2e::seaweed::SECRET;
 use quorate_e2e::{local, postgres};
 
 use super::until;
@@ -30,6 +31,17 @@ impl PgBackRest {
         );
         std::fs::write(dir.join("pgbackrest.conf"), config)?;
         Ok(Self { dir })
+    }
+
+    /// Moves the repository to the bucket `backups` of SeaweedFS at this port.
+    pub(super) fn use_bucket(&self, port: u16) -> Result<()> {
+        let file = self.dir.join("pgbackrest.conf");
+        let bucket = format!(
+            "repo1-type=s3\nrepo1-s3-bucket=backups\nrepo1-s3-endpoint=127.0.0.1\nrepo1-storage-port={port}\n\
+             repo1-s3-uri-style=path\nrepo1-s3-region=us-east-1\nrepo1-s3-key=quorate-test\n\
+             repo1-s3-key-secret={SECRET}\nrepo1-storage-verify-tls=n\nrepo1-bundle=y\n[db]"
+        );
+        Ok(std::fs::write(&file, std::fs::read_to_string(&file)?.replace("[db]", &bucket))?)
     }
 
     pub(super) fn version() -> Result<String> {

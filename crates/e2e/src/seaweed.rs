@@ -3,30 +3,40 @@
 
 use std::fs::File;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use quorate_e2e::{limits, needs};
 
-use crate::backup_stores::emulators::SECRET;
+use crate::{limits, needs};
+
+/// The secret key of the only account.
+pub const SECRET: &str = "b25seS1mb3ItdGVzdHM=";
 
 /// The value for `archive.to`.
-pub(crate) const TO: &str = "s3://backups/shop";
+pub const TO: &str = "s3://backups/shop";
 
 /// The services of one process. Each has a port for HTTP and one for gRPC.
 const SERVICES: [&str; 4] = ["master", "volume", "filer", "s3"];
 
 /// A running server with the bucket `backups`. Dropping it ends its process.
-pub(crate) struct Seaweed {
+pub struct Seaweed {
     process: Child,
     ports: Vec<u16>,
     dir: tempfile::TempDir,
 }
 
 impl Seaweed {
-    pub(crate) fn start() -> Result<Self> {
+    /// Starts one, and waits until it has the bucket.
+    pub fn start() -> Result<Self> {
+        Self::with_options(&[])
+    }
+
+    /// The same with further options of `weed server`.
+    pub fn with_options(more: &[String]) -> Result<Self> {
         let program = needs::path("seaweedfs", "QUORATE_TEST_SEAWEEDFS")?;
         let dir = tempfile::tempdir()?;
         let keys = serde_json::json!([{ "accessKey": "quorate-test", "secretKey": SECRET }]);
@@ -41,7 +51,7 @@ impl Seaweed {
         let options = "server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -filer \
                        -s3 -s3.config=s3.json -s3.port.iceberg=0 -master.volumeSizeLimitMB=256 \
                        -volume.max=30";
-        command.args(options.split(' ')).current_dir(dir.path()).stdin(Stdio::null());
+        command.args(options.split(' ')).args(more).current_dir(dir.path()).stdin(Stdio::null());
         for (service, ports) in SERVICES.iter().zip(ports.chunks(2)) {
             command.arg(format!("-{service}.port={}", ports[0]));
             command.arg(format!("-{service}.port.grpc={}", ports[1]));
@@ -58,16 +68,24 @@ impl Seaweed {
     }
 
     /// The text of `archive.env`.
-    pub(crate) fn env(&self) -> String {
+    pub fn env(&self) -> String {
+        Self::env_for(&format!("http://{}", self.address()))
+    }
+
+    /// The same for another way to the server.
+    pub fn env_for(url: &str) -> String {
         format!(
-            "AWS_ACCESS_KEY_ID=quorate-test\nAWS_SECRET_ACCESS_KEY={SECRET}\n\
-             AWS_ENDPOINT_URL=http://127.0.0.1:{}\n",
-            self.port("s3")
+            "AWS_ACCESS_KEY_ID=quorate-test\nAWS_SECRET_ACCESS_KEY={SECRET}\nAWS_ENDPOINT_URL={url}\n"
         )
     }
 
+    /// Where it speaks S3.
+    pub fn address(&self) -> SocketAddr {
+        ([127, 0, 0, 1], self.port("s3")).into()
+    }
+
     /// The filer's listing of a folder below [`TO`], as text.
-    pub(crate) fn listing(&self, folder: &str) -> Result<String> {
+    pub fn listing(&self, folder: &str) -> Result<String> {
         let mut filer = TcpStream::connect(("127.0.0.1", self.port("filer")))?;
         filer.set_read_timeout(Some(limits::PAGE))?;
         let path = format!("/buckets/backups/shop/{folder}/");
@@ -96,6 +114,18 @@ impl Seaweed {
         filer.read_to_string(&mut answer)?;
         Ok(answer.starts_with("HTTP/1.0 201"))
     }
+}
+
+/// Writes a file with credentials that only its owner can read.
+pub fn write_env(file: &Path, text: &str) -> Result<()> {
+    let mut options = File::options();
+    Ok(options
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(file)?
+        .write_all(text.as_bytes())?)
 }
 
 impl Drop for Seaweed {

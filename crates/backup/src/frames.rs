@@ -114,7 +114,7 @@ impl FramePacker {
         let number = self.ends.len() + self.jobs.len();
         let mut next = || {
             let is_full = self.jobs.len() >= self.threads;
-            let done = self.jobs.pop_front_if(|_| is_full).map(result).transpose()?;
+            let done = is_full.then(|| self.jobs.pop_front()).flatten().map(result).transpose()?;
             self.jobs.push_back(std::mem::take(&mut self.filling).start(Frame::compress)?);
             done.map_or(Ok(()), |done| self.store(done))
         };

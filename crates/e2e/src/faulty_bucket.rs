@@ -149,8 +149,10 @@ fn serve(
     }
     let forward = || {
         let (mut store, mut answer) = (TcpStream::connect(store)?, Vec::new());
-        store.write_all(&request)?;
-        store.read_to_end(&mut answer).map(|_| answer)
+        // A store that refuses a request may answer, and reset the connection, before it has read the body.
+        let _ = store.write_all(&request);
+        let _ = store.read_to_end(&mut answer);
+        io::Result::Ok(answer)
     };
     match fault {
         None | Some(Fault::CutRequest) => client.write_all(&forward()?),

@@ -34,7 +34,7 @@ pub(crate) fn start() -> Result<()> {
     let queue = QUEUE.get_or_init(|| queue);
     std::panic::set_hook(Box::new(log_panic));
     let filter = tracing_subscriber::EnvFilter::try_from_env("QUORATE_LOG")
-        .unwrap_or_else(|_| "info,openraft=off,tokio_postgres=error".into());
+        .unwrap_or_else(|_| "info,object_store=warn,openraft=off,tokio_postgres=error".into());
     let builder = tracing_subscriber::fmt()
         .log_internal_errors(false)
         .with_env_filter(filter)

@@ -40,12 +40,12 @@ const PASSING: [&str; 14] = [
     "TooManyRequests",
 ];
 
-/// Whether the body of an error has such a code. Some services add `Exception` to it.
-pub(super) fn is_passing(body: &str) -> bool {
-    let is = |code: &str| {
-        PASSING.contains(&code) || PASSING.contains(&code.trim_end_matches("Exception"))
+/// The code in an error's body, if it is such a one. Some services add `Exception` to it.
+pub(super) fn passing_code(body: &str) -> Option<&str> {
+    let is = |code: &&str| {
+        PASSING.contains(code) || PASSING.contains(&code.trim_end_matches("Exception"))
     };
-    element(body, "Code").is_some_and(is)
+    element(body, "Code").filter(is)
 }
 
 /// Values below this length are no secrets, but switches such as `true`.
@@ -82,7 +82,7 @@ fn answered(answer: &str) -> (Cause, String) {
     let (status, body) = answer.split_once(": ").unwrap_or((answer, ""));
     let has = |signs: &[&str]| signs.iter().any(|sign| body.contains(sign));
     let cause = match status.get(..3).and_then(|digits| digits.parse().ok()) {
-        _ if is_passing(body) => Cause::Failing,
+        _ if passing_code(body).is_some() => Cause::Failing,
         Some(400 | 403) if has(&EXPIRED) => Cause::Expired,
         Some(400) if has(&NO_CHECKSUM) => Cause::NoChecksum,
         Some(400 | 403 | 409) if has(&LOCKED) => Cause::Locked,

@@ -23,7 +23,7 @@ use object_store::client::{
 use quorate_sql::tls::{Roots, Verify};
 use tokio::time::{Duration, timeout};
 
-use super::failure::{STATUS, is_passing};
+use super::failure::{STATUS, passing_code};
 use super::request_body::{RequestBody, unless_stalled};
 use crate::limits::{
     CONNECT_MAX, CONNECTION_IDLE_MAX, CONNECTIONS_IDLE, ERROR_BYTES_MAX, SEND_BUFFER_BYTES,
@@ -103,8 +103,9 @@ async fn unless_passing(response: HttpResponse) -> Result<HttpResponse, HttpErro
         bytes.extend(frame?.into_data().unwrap_or_default());
     }
     let text = String::from_utf8_lossy(&bytes);
-    if is_passing(&text) {
-        let answer = io::Error::other(format!("{STATUS}{}: {text}", head.status));
+    // The library logs this error, and the rest of the body may repeat credentials.
+    if let Some(code) = passing_code(&text) {
+        let answer = io::Error::other(format!("{STATUS}{}: <Code>{code}</Code>", head.status));
         return Err(HttpError::new(HttpErrorKind::Request, answer));
     }
     Ok(Response::from_parts(head, bytes.into()))

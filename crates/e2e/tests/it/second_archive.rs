@@ -171,8 +171,10 @@ fn an_archive_that_hangs_delays_nothing_and_catches_up() -> Result<()> {
     write(&cluster, "INSERT INTO precious VALUES (44)")?;
 
     bucket.hang(false);
-    let list = wait_for(&cluster, &[], &id)?;
-    ensure!(list["points"][0]["name"] == "during" && bucket.faults() > 0, "{list}");
+    cluster.wait_until(limits::REJOIN, "the first archive has the restore point", || {
+        (wait_for(&cluster, &[], &id).ok()?["points"][0]["name"] == "during").then_some(())
+    })?;
+    ensure!(bucket.faults() > 0);
     ensure!(restored_rows(&cluster, &[&key[..], &["--archive", TO]].concat())? == "42,43,44");
     Ok(())
 }

@@ -376,7 +376,7 @@ async fn remove_node(api: &Api, name: NodeId, wait: Duration, lose_items: bool) 
     propose(api, Change::RemoveNode { name }).await?;
     // Only now: without its role, a delayed node would replay everything at once.
     if name != api.node.parts.me {
-        documents::remove_entry(api, name).await;
+        Box::pin(documents::remove_entry(api, name)).await;
     }
     // Whoever gets the answer may stop the node, and a majority may need it for as long as it votes.
     timeout(VOTE_END_WAIT, end_vote(&api.node.parts.consensus, name)).await.map_err(|_| {

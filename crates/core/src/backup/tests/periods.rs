@@ -71,18 +71,14 @@ impl Years {
 
 /// The restorable backups with their periods, found without the code under test.
 fn firsts(listing: &Listing) -> BTreeSet<BackupId> {
-    let week = |id: &BackupId| ((id.unix_seconds() / 86_400 + 3) / 7).to_string();
-    let (month, year) = (
-        |id: &BackupId| id.to_string()[..6].to_owned(),
-        |id: &BackupId| id.to_string()[..4].to_owned(),
-    );
-    let kinds: [(&dyn Fn(&BackupId) -> String, usize); 3] = [(&week, 4), (&month, 6), (&year, 3)];
-    let of_kind = |(period, count): (&dyn Fn(&BackupId) -> String, usize)| {
+    let of_kind = |period: fn(&BackupId) -> String, count| {
         let mut all = Vec::from_iter(restorable_backups(listing));
         all.dedup_by_key(|id| period(id));
-        all.into_iter().rev().take(count).collect::<Vec<_>>()
+        all.into_iter().rev().take(count)
     };
-    kinds.into_iter().flat_map(of_kind).collect()
+    let weekly = of_kind(|id| ((id.unix_seconds() / 86_400 + 3) / 7).to_string(), 4);
+    let monthly = of_kind(|id| id.to_string()[..6].to_owned(), 6);
+    weekly.chain(monthly).chain(of_kind(|id| id.to_string()[..4].to_owned(), 3)).collect()
 }
 
 #[test]

@@ -104,8 +104,8 @@ pub const FAILED_REMOVALS_MAX: usize = 16;
 /// Files of which a restore says that it takes them from the other archive.
 pub const FALLBACKS_NAMED: usize = 5;
 
-/// Bytes of a store's error that are read.
-pub const ERROR_BYTES_MAX: usize = 64 * 1024;
+/// Largest answer of a store other than an object: a page of Azure's listing has 5000 entries.
+pub const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// Objects of WAL that a restore fetches from a bucket at once: a store answers in 20 to 100 ms.
 pub const FETCHES_AT_ONCE: usize = 16;

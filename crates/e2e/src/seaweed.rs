@@ -118,14 +118,11 @@ impl Seaweed {
 
 /// Writes a file with credentials that only its owner can read.
 pub fn write_env(file: &Path, text: &str) -> Result<()> {
-    let mut options = File::options();
-    Ok(options
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(file)?
-        .write_all(text.as_bytes())?)
+    let mut opened =
+        File::options().write(true).create(true).truncate(true).mode(0o600).open(file)?;
+    opened.write_all(text.as_bytes())?;
+    // The attack cuts the power.
+    Ok(opened.sync_all()?)
 }
 
 impl Drop for Seaweed {

@@ -43,6 +43,8 @@ pub enum Task {
     ArchiveDocument(ArchiveId),
     /// Renews `head.json`, and looks for other writers in the archive.
     ArchiveHead(ArchiveId),
+    /// Proves on a standby that it can use one of two archives.
+    ArchiveAccess(ArchiveId),
     /// Copies backups from one archive to the other.
     Mirror,
     /// Finds out whether a backup is due.
@@ -82,6 +84,9 @@ impl Task {
             Self::ArchiveHead(_) => {
                 ("head", "renew the archive's head.json", "a restore cannot tell what it lacks")
             }
+            Self::ArchiveAccess(_) => {
+                ("archive", "use the archive", "it would store nothing there as the writer")
+            }
             Self::Mirror => ("mirror", "copy files between the archives", "one of them lacks some"),
             Self::BackupSchedule => {
                 ("backups", "find out whether a backup is due", "it takes none")
@@ -108,7 +113,10 @@ impl Task {
     /// The archive that it works on; the first if it needs none.
     fn archive(&self) -> ArchiveId {
         match self {
-            Self::Retention(id) | Self::ArchiveDocument(id) | Self::ArchiveHead(id) => *id,
+            Self::Retention(id)
+            | Self::ArchiveDocument(id)
+            | Self::ArchiveHead(id)
+            | Self::ArchiveAccess(id) => *id,
             _ => ArchiveId::First,
         }
     }

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use http_body_util::{BodyExt, StreamBody};
+use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_LENGTH, HeaderValue, USER_AGENT};
 use hyper::{Method, Response};
@@ -26,7 +26,7 @@ use tokio::time::{Duration, timeout};
 use super::failure::{STATUS, passing_code};
 use super::request_body::{RequestBody, unless_stalled};
 use crate::limits::{
-    CONNECT_MAX, CONNECTION_IDLE_MAX, CONNECTIONS_IDLE, ERROR_BYTES_MAX, SEND_BUFFER_BYTES,
+    ANSWER_BYTES_MAX, CONNECT_MAX, CONNECTION_IDLE_MAX, CONNECTIONS_IDLE, SEND_BUFFER_BYTES,
     STORE_SILENT_MAX, UPLOAD_RATE_MIN,
 };
 
@@ -77,13 +77,17 @@ impl HttpService for Pool {
         request.headers_mut().insert(USER_AGENT, agent);
         let buffered = (bytes as u64).min(SEND_BUFFER_BYTES);
         let limit = STORE_SILENT_MAX + Duration::from_secs(buffered / UPLOAD_RATE_MIN);
+        let is_listing =
+            |query: &str| query.split('&').any(|it| ["list-type=2", "comp=list"].contains(&it));
+        let is_download =
+            request.method() == Method::GET && !request.uri().query().is_some_and(is_listing);
         let taken = Arc::default();
         let request = request.map(|body| RequestBody::new(body, Arc::clone(&taken)));
         match unless_stalled(&taken, limit, self.0.request(request)).await {
-            Some(Ok(response)) if matches!(response.status().as_u16(), 400 | 403 | 409) => {
-                unless_passing(limited(response)).await
+            Some(Ok(response)) if is_download && response.status().is_success() => {
+                Ok(limited(response))
             }
-            Some(Ok(response)) => Ok(limited(response)),
+            Some(Ok(response)) => whole(limited(response)).await,
             Some(Err(e)) if e.is_connect() => Err(HttpError::new(HttpErrorKind::Connect, e)),
             // The library repeats requests of this kind. Ours are all safe to repeat.
             Some(Err(e)) => Err(HttpError::new(HttpErrorKind::Request, e)),
@@ -92,19 +96,16 @@ impl HttpService for Pool {
     }
 }
 
-/// The library goes by an answer's status alone. So an error that passes by itself becomes a failed request,
-/// which the library repeats.
-async fn unless_passing(response: HttpResponse) -> Result<HttpResponse, HttpError> {
-    let (head, mut body) = response.into_parts();
-    let mut bytes = Vec::new();
-    while bytes.len() < ERROR_BYTES_MAX
-        && let Some(frame) = body.frame().await
-    {
-        bytes.extend(frame?.into_data().unwrap_or_default());
-    }
+/// Receives an answer that is no object's content. The library would repeat neither one that breaks off, nor
+/// an error whose status blames the client although it passes by itself. So both become a failed request.
+async fn whole(response: HttpResponse) -> Result<HttpResponse, HttpError> {
+    let (head, body) = response.into_parts();
+    let bytes = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
+    let failed = |error| HttpError::new(HttpErrorKind::Request, io::Error::other(error));
+    let bytes = bytes.map_err(failed)?.to_bytes();
     let text = String::from_utf8_lossy(&bytes);
     // The library logs this error, and the rest of the body may repeat credentials.
-    if let Some(code) = passing_code(&text) {
+    if let Some(code) = passing_code(&text).filter(|_| head.status.is_client_error()) {
         let answer = io::Error::other(format!("{STATUS}{}: <Code>{code}</Code>", head.status));
         return Err(HttpError::new(HttpErrorKind::Request, answer));
     }

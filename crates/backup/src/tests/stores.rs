@@ -196,6 +196,8 @@ mod buckets {
             [(400, "RequestTimeout"), (409, "OperationAborted"), (400, "ThrottlingException")];
         let faults = codes.map(|(status, code)| Fault::Code(status, code));
         proxy.with(("PUT", &faults), || world.store.create("a", b"1")).unwrap();
+        (0..9).for_each(|n| world.store.create(&format!("b{n}"), b"").unwrap());
+        assert_eq!(proxy.with(("GET", &[Fault::Cut]), || world.store.names("")).unwrap().len(), 10);
         let error = proxy.with(("GET", &[faults[0]; TRIES]), || world.store.names("")).unwrap_err();
         assert!(
             words(&error).contains("returned 400 Bad Request: RequestTimeout"),

@@ -109,6 +109,18 @@ fn each_archive_has_its_own_drill_and_findings_and_is_enough_for_a_new_cluster()
     cluster.wait_healthy()?;
     write(&cluster, "INSERT INTO precious VALUES (43)")?;
 
+    let standby = cluster.others(&cluster.wait_writer()?).pop().context("no standby")?;
+    let test_file = copy.join("test").join(&standby);
+    std::fs::remove_file(&test_file).and_then(|()| std::fs::create_dir(&test_file))?;
+    let said =
+        cluster.wait_until(limits::REJOIN * 2, "a standby reports the second archive", || {
+            let said = cluster.output(&standby, &["status"]).ok()?.1;
+            said.contains(&format!("second archive: {standby} cannot use the archive, so"))
+                .then_some(said)
+        })?;
+    ensure!(said.contains(&format!("{standby} can take over")), "{said}");
+    std::fs::remove_dir(&test_file)?;
+
     let base = copy.join(format!("backup/{}/base.tar.zst", id.as_str().context("no name")?));
     spoil(&base)?;
     cluster.command_until_done("n1", &["drill", "restore", "--no-html"])?;

@@ -105,9 +105,12 @@ pub fn picture(status: &ClusterStatus) -> String {
             let _ = writeln!(out, "this cluster {}", follow.line());
         }
     }
-    if let Some(backups) = &status.backups {
+    for (title, backups) in
+        [("backups", &status.backups), ("second archive", &status.second_archive)]
+    {
+        let Some(backups) = backups else { continue };
         let drill = LastRestore::words(backups.drill.as_ref(), status.at);
-        let _ = writeln!(out, "backups: {}; {drill}", backups.reach());
+        let _ = writeln!(out, "{title}: {}; {drill}", backups.reach());
     }
     if status.scrubs.number > 0 || !status.scrubs.repairs.is_empty() {
         let _ = writeln!(out, "pages: {}", status.scrubs.line(status.at));

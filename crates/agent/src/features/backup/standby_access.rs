@@ -9,6 +9,7 @@ use quorate_link::clock;
 use tokio::time::timeout;
 
 use super::{Archive, Backups, Place, apart, lock, replaced, writable};
+use crate::shared::background::Task;
 
 /// How often the node looks whether a proof is due, and repeats one that failed.
 const LOOK: Duration = Duration::from_secs(2);
@@ -51,11 +52,16 @@ pub(super) async fn run(backups: Arc<Backups>, archive: Arc<Archive>) {
     }
 }
 
-/// The node reports one error for both archives.
+/// An unfit node hands over after an election, and commits wait for that. So a node that can use one of two
+/// archives stays fit, and has only a finding.
 fn set_error(backups: &Backups, archive: &Archive, error: Option<String>) {
-    *lock(&archive.access_error) = error.map(|error| archive.id.label(error));
-    let first = backups.archives.iter().find_map(|archive| lock(&archive.access_error).clone());
-    backups.fitness.set_archive_error(first);
+    lock(&archive.access_error).clone_from(&error);
+    let errors: Option<Vec<String>> =
+        backups.existing().map(|it| lock(&it.access_error).clone()).collect();
+    let unfit = errors.and_then(|errors| errors.into_iter().next());
+    let outcome = error.filter(|_| unfit.is_none()).map_or(Ok(()), Err);
+    archive.node.background.note(Task::ArchiveAccess(archive.id), &outcome);
+    backups.fitness.set_archive_error(unfit);
 }
 
 /// Whether the writer is another node, and has no trouble with the archive. `None`: none serves.

@@ -51,7 +51,7 @@ pub use restore::{
     usable,
 };
 pub use retention::{Removal, retain};
-pub use second::{ArchiveId, ArchiveReport, archive_for_backup};
+pub use second::{ArchiveReport, archive_for_backup};
 pub use seed::{SeedView, choose_seed};
 pub(crate) use spec::validate;
 pub use spec::{Archived, BackupSpec, DrillSchedule};
@@ -61,6 +61,7 @@ pub use time::{parse as parse_time, utc};
 pub use tip::{maybe_in_flight, missing_at_tip, settled};
 pub use wal::{Gap, Lineage, Wal};
 
+pub use crate::archive_id::ArchiveId;
 pub use crate::backup_id::{BackupId, BadBackupId};
 
 /// The contents of an archive at one moment.

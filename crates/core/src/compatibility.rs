@@ -18,6 +18,7 @@
 //! The version numbers of streams and of the consensus store stay as they are: an older node
 //! refuses any other number.
 
+use self::parts::{documents, drills, rules};
 use crate::NodeId;
 use crate::alert::Rule;
 use crate::document::Document;
@@ -29,6 +30,8 @@ use crate::status::NodeStatus;
 use crate::streams::Stream;
 use crate::tables::TablesChange;
 use crate::upgrade::Upgrade;
+
+mod parts;
 
 /// The newest format that this program reads.
 pub const FORMAT: u32 = 28;
@@ -476,18 +479,6 @@ pub const FEATURES: &[Feature] = &[
     },
 ];
 
-/// The alert rules that a change names.
-fn rules(change: &Change) -> Vec<Rule> {
-    match change {
-        Change::FireAlert { alert } => vec![alert.key.rule],
-        Change::ResolveAlert { key } => vec![key.rule],
-        Change::Silence { silence } => silence.rule.into_iter().collect(),
-        Change::EndSilence { rule, .. } => rule.iter().copied().collect(),
-        Change::Adopt { state } => state.alerts.rules().collect(),
-        _ => Vec::new(),
-    }
-}
-
 fn upgrades_or_copies(state: &State) -> bool {
     state.upgrade.is_some() || state.authority.version.is_some() || !state.copies.is_empty()
 }
@@ -497,28 +488,6 @@ fn has_taken_slots_along(state: &State) -> bool {
     state.upgrade.as_ref().is_some_and(Upgrade::is_extended)
         || state.streams.values().any(|stream| !stream.breaks.is_empty())
         || gaps.any(|gap| gap.cause == GapCause::Upgrade)
-}
-
-/// The drills that a change names.
-fn drills(change: &Change) -> Vec<Drill> {
-    match change {
-        Change::BeginDrill { drill, .. } => vec![*drill],
-        Change::EndDrill { record } => vec![record.drill],
-        Change::Adopt { state } => {
-            let past = state.drills.iter().map(|record| record.drill);
-            past.chain(state.drill.as_ref().map(|running| running.drill)).collect()
-        }
-        _ => Vec::new(),
-    }
-}
-
-/// The cluster documents that a change carries.
-fn documents(change: &Change) -> Vec<&Document> {
-    match change {
-        Change::Found { document, .. } | Change::SetDocument { document, .. } => vec![document],
-        Change::Adopt { state } => state.documents.iter().map(|v| &*v.document).collect(),
-        _ => Vec::new(),
-    }
 }
 
 /// The newest of these features that a change uses.

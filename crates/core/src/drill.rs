@@ -10,7 +10,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::backup::ArchiveId;
+use crate::archive_id::ArchiveId;
 use crate::document::Document;
 use crate::human_readable::seconds;
 use crate::limits::UNDISTURBED_GAP;

@@ -81,6 +81,7 @@ pub mod findings;
 pub mod validation;
 
 // Backups, and clusters that follow.
+mod archive_id;
 pub mod backup;
 mod backup_id;
 pub mod follow;

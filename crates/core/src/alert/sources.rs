@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{Key, Rule};
-use crate::backup::ArchiveId;
+use crate::archive_id::ArchiveId;
 use crate::coordinator::ClusterView;
 use crate::limits::FINDINGS_SETTLE;
 use crate::observed::recent;

@@ -2,8 +2,8 @@
 
 use super::{Applied, State, WallMillis};
 use crate::NodeId;
+use crate::archive_id::ArchiveId;
 use crate::authority::Phase;
-use crate::backup::ArchiveId;
 use crate::because::Because;
 use crate::drill::{Drill, Record, Running};
 use crate::limits::DRILLS_MAX;

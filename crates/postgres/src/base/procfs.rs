@@ -141,6 +141,12 @@ mod tests {
         assert!(me.parent > 0 && me.state != 'Z');
         let path = tempfile::tempdir().unwrap();
         let dir = DirId::of(path.path()).unwrap();
+        // An ending `postgres` of another test is this process's child too, and counts for any directory.
+        let found = || {
+            let mut all = living_in(dir);
+            all.retain(|pid| process(*pid).is_some_and(|it| it.name != "postgres"));
+            all
+        };
         // The shell is in another directory, its child in this one. The shell's output shows when.
         let script = "(cd \"$1\" && echo in && exec cat) <&0";
         let mut other = Command::new("sh")
@@ -152,11 +158,11 @@ mod tests {
             .spawn()
             .unwrap();
         io::Read::read_exact(other.stdout.as_mut().unwrap(), &mut [0; 3]).unwrap();
-        assert_eq!(living_in(dir), Vec::<i32>::new());
+        assert_eq!(found(), Vec::<i32>::new());
         drop(other.stdin.take());
         other.wait().unwrap();
         let mut ours = Command::new("sleep").arg("1000").current_dir(&path).spawn().unwrap();
-        assert_eq!(living_in(dir), [ours.id().cast_signed()]);
+        assert_eq!(found(), [ours.id().cast_signed()]);
         kill(ours.id().cast_signed());
         ours.wait().unwrap();
     }

@@ -51,6 +51,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     theirs.use_bucket(cable.addr().port())?;
     let rig = Rig { cluster, binary, theirs, to: seaweed::TO.into(), rows: Vec::new() };
     rig.fill(options.scale)?;
+    rig.sql("GRANT SELECT ON pgbench_branches TO PUBLIC")?;
     rig.archive(true, true)?;
     rig.cluster.command("n1", &["config", "set", "backup.threads", "2"])?;
     rig.theirs.run("stanza-create")?;

@@ -87,7 +87,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 }
 
 impl Rig {
-    fn sql(&self, sql: &str) -> Result<String> {
+    pub(super) fn sql(&self, sql: &str) -> Result<String> {
         let mut login = tokio_postgres::Config::new();
         login.host_path(self.writer()?.socket_dir()).user("postgres").dbname("postgres");
         Ok(local::run(&login, sql, STEP_MAX)?.concat().pop().flatten().unwrap_or_default())

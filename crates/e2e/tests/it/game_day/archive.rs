@@ -229,7 +229,11 @@ fn a_backup_finds_a_damaged_page() -> Result<()> {
 
     let finding = day.sees(&["a wrong checksum on n2", &file, "table public.orders"])?;
     let runbook = day.runbook_of(&finding, "page-damaged")?;
-    day.run(&runbook, "quorate backup --full", &[])?;
+    let scrubbed = format!(
+        "{:#}",
+        day.run(&runbook, "quorate scrub", &[]).err().context("the scrub has passed")?
+    );
+    ensure!(scrubbed.contains("1 page on n2"), "{scrubbed}");
     day.run(&runbook, "quorate rebuild n3", &[("n3", "n2")])?;
     day.ends_well()?;
     day.run(&runbook, "quorate switchover", &[])?;

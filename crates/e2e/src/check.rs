@@ -44,6 +44,12 @@ pub fn copies_equal(cluster: &Cluster) -> Result<()> {
     cluster.wait_healthy()?;
     // First, because a read on the writer may send an image that heals a standby's page.
     scrub::finds_nothing(cluster)?;
+    rows_equal(cluster)
+}
+
+/// The same without the pages, and so without the checkpoints that a scrub causes.
+pub fn rows_equal(cluster: &Cluster) -> Result<()> {
+    cluster.wait_healthy()?;
     let writer = cluster.wait_writer()?;
     let home = cluster.node(&writer)?.socket_dir();
     let end = local::one(&home, "SELECT pg_catalog.pg_current_wal_lsn()")?;

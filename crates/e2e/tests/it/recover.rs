@@ -22,7 +22,7 @@ fn start() -> Result<(Cluster, PathBuf)> {
     let archive = archive(&cluster, "")?;
     write(&cluster, PRECIOUS)?;
     cluster.command_until_done("n1", &["backup"])?;
-    check::copies_equal(&cluster)?;
+    check::rows_equal(&cluster)?;
     Ok((cluster, archive))
 }
 
@@ -124,7 +124,7 @@ fn unfinished_data_is_refused_unless_the_archive_completes_it() -> Result<()> {
     let scenario = Scenario::new("the survivor has the mark of a patch, or of a rewind");
     let (mut cluster, _) = start()?;
     let segment = add(&cluster, 43)?;
-    check::copies_equal(&cluster)?;
+    check::rows_equal(&cluster)?;
     cluster.stop_quorate("n3")?;
     add(&cluster, 44)?;
     cluster.power_loss()?;

@@ -51,7 +51,7 @@ impl Overlapped {
         let mut this = Self { cluster, writer, session };
         for _ in 0..3 {
             this.insert(0, "")?;
-            check::copies_equal(&this.cluster)?;
+            check::rows_equal(&this.cluster)?;
         }
         Ok(this)
     }

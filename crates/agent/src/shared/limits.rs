@@ -180,7 +180,7 @@ pub const ARCHIVE_FLUSH_WAIT: Duration = Duration::from_secs(15);
 pub const ARCHIVE_FLUSH_OTHER_WAIT: Duration = Duration::from_secs(2);
 /// How often two archives are compared although nothing seems to have changed.
 pub const MIRROR_EVERY: Duration = Duration::from_secs(3600);
-/// The same while one of them lacks something.
+/// The first pause while one of them lacks something. It doubles up to [`MIRROR_EVERY`].
 pub const MIRROR_RETRY: Duration = Duration::from_secs(10);
 /// Pause between looks whether it is.
 pub const ARCHIVE_FLUSH_LOOK: Duration = Duration::from_millis(20);

@@ -30,6 +30,7 @@ struct Basis {
 pub(super) async fn run(backups: Arc<Backups>) {
     let node = &backups.node;
     let mut done: Option<(Basis, Moment)> = None;
+    let mut retry = MIRROR_RETRY;
     loop {
         backups.archive(ArchiveId::Second).exists().await;
         quorate_tasks::tick(ARCHIVE_LOOK).await;
@@ -51,7 +52,9 @@ pub(super) async fn run(backups: Arc<Backups>) {
             tracing::debug!(error, "cannot copy from one archive to the other");
         }
         node.background.note(Task::Mirror, &failure.map_or(Ok(()), |failure| Err(failure.text)));
-        let pause = if is_complete { MIRROR_EVERY } else { MIRROR_RETRY };
+        let pause = if is_complete { MIRROR_EVERY } else { retry };
+        // Each attempt downloads a damaged file again, which may have terabytes.
+        retry = if is_complete { MIRROR_RETRY } else { (retry * 2).min(MIRROR_EVERY) };
         done = Some((basis, clock::now() + pause));
     }
 }

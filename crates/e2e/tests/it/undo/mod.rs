@@ -96,6 +96,9 @@ fn a_wrong_update_is_listed_and_undone_and_later_writes_stay() -> Result<()> {
     cluster.refuses("n1", &again, &[&format!("has already undone transaction {id}")])?;
     cluster.command("n1", &["undo", &done["undone_by"].to_string(), "--yes"])?;
     ensure!(rows(&cluster, "orders")? == wrong, "an undo can be undone");
+    sql(&cluster, "UPDATE orders SET total = 0 WHERE id = 2")?;
+    cluster.command("n1", &[&again[..], &["--again"]].concat())?;
+    ensure!(sql(&cluster, differing)? == "1000 (1,7,1)", "--again undoes the skipped row too");
     Ok(())
 }
 

@@ -36,7 +36,7 @@ pub(super) fn check_new(global: &Global, commits: &[Committed]) -> Result<()> {
     if !undone.is_empty() {
         let undone = undone.join("; ");
         bail!(Failure::Refused(format!(
-            "{undone}. Nothing has changed. To undo rows that it has skipped, add --again"
+            "{undone}. Nothing has changed. To undo rows that it has skipped, add --again --skip-conflicts"
         )));
     }
     Ok(())

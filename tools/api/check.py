@@ -37,6 +37,8 @@ HARMLESS = {
         "/api/scrub", "/api/scrub/cancel", "/api/scrub/files", "/api/scrub/ranges",
         "/api/scrub/settle", "/api/scrub/pages", "/api/scrub/damage", "/api/repair",
         "/api/repair/plan", "/api/repair/pages",
+        "/api/config/applied", "/api/config/files", "/api/config/reapply",
+        "/api/maintenance/resume",
     ],
     "do nothing without an archive": [
         "/api/backups", "/api/backups/flush", "/api/backups/point", "/api/backups/expire",

@@ -1,13 +1,16 @@
 //! Versions of the cluster document.
 
+use std::collections::BTreeMap;
+
 use quorate_core::document::Document;
+use quorate_core::finding::Finding;
 use quorate_core::state::DocumentVersion;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::endpoint::{SETTINGS, endpoints};
-use crate::tier;
+use crate::{Empty, tier};
 
 endpoints! {
     SETTINGS;
@@ -22,6 +25,30 @@ endpoints! {
     /// The request replaces the whole cluster document, so start from the current one.
     SetDocument: Post "/api/config", DocumentRequest => DocumentAccepted,
         example {"expect_version": 1, "document": {"copies": 2}, "dry_run": true};
+    /// Whether this node's files are applied: the cluster document, roles, databases and passwords.
+    Applied: Get "/api/config/applied", () => Unapplied, errors [];
+    /// Undo overrides of the document's file, and changes that SQL has made to declared objects.
+    Reapply: Post "/api/config/reapply", () => Unapplied;
+    /// Keyed hashes of this node's files, by which nodes find out whether they have the same.
+    FileHashes: Get "/api/config/files", () => HashedFiles, errors [];
+    /// Let the maintenance window continue after a failure.
+    ResumeMaintenance: Post "/api/maintenance/resume", () => Empty;
+}
+
+/// What keeps the cluster from being as it is declared.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Unapplied {
+    /// One finding for each difference. None: everything is applied.
+    pub findings: Vec<Finding>,
+}
+
+/// Hashes of a node's files, under a key that only the cluster's nodes have.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub struct HashedFiles {
+    /// Of its document's file. `None`: it follows none, or cannot read it.
+    pub document: Option<String>,
+    /// Of each password file that it can read, by the role's name.
+    pub passwords: BTreeMap<String, String>,
 }
 
 /// The versions to return. By default all, which may be too large for one answer.
@@ -69,6 +96,9 @@ pub struct DocumentRequest {
     /// Only check the cluster document.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
+    /// Change the document although the cluster follows a file. The file's next change ends that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub override_file: bool,
 }
 
 /// A cluster document that has passed all checks.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::because::list;
 use quorate_core::combinations::Checked;
 use quorate_core::copies::ChosenTable;
-use quorate_sql::{Error, Session};
+use quorate_sql::{Error, ListedTables, Session};
 use quorate_subscription::definitions::READS_PASSWORDS;
 use quorate_subscription::limits::OTHER_VERSION_MIN;
 use quorate_subscription::subscription::Subscription;
@@ -60,6 +60,42 @@ const CROSSING: &str = "
 
 const ENCODING: &str = "current_setting('server_encoding')";
 
+/// The ways that work for the tables of an extension's catalog.
+const WHOLE_DATABASE: &str =
+    "Replicate the whole server with `quorate init --follow`, or use pg_dump";
+const CHOSEN_TABLES: &str = "Leave them out, or copy the whole database with pg_dump";
+
+/// What keeps a subscription from carrying these tables. A table of an extension's catalog gets no
+/// further advice, because no change of its definition would help.
+async fn of_tables(
+    source: &Session,
+    target: &Session,
+    tables: &[Table],
+    way: &str,
+) -> Result<Vec<String>, Error> {
+    let listed = ListedTables::of(source).await?;
+    let mut found = listed_among(&listed, tables, way);
+    let mut ordinary = tables.to_vec();
+    ordinary.retain(|table| !listed.contains(&table.name));
+    found.extend(applicable::rows_and_changes(source, target, &ordinary).await?);
+    Ok(found)
+}
+
+/// The tables that an extension has taken over since the copy's start.
+pub(crate) async fn of_listed_tables(
+    source: &Session,
+    tables: &[Table],
+) -> Result<Vec<String>, Error> {
+    let way = "End the copy with `quorate copy finish`, and use pg_dump";
+    Ok(listed_among(&ListedTables::of(source).await?, tables, way))
+}
+
+fn listed_among(listed: &ListedTables, tables: &[Table], way: &str) -> Vec<String> {
+    let names = BTreeSet::from_iter(Table::names(tables));
+    let obstacles = listed.obstacles(|_, name| names.contains(name));
+    obstacles.iter().map(|why| format!("{why}. {way}")).collect()
+}
+
 /// What keeps a server from publishing.
 pub(crate) async fn as_source(db: &Session) -> Result<Vec<String>, Error> {
     about(db, AS_SOURCE, &[]).await
@@ -91,7 +127,7 @@ pub(crate) async fn of_move_in(
     let mut found = [
         as_source(source).await?,
         as_target(here).await?,
-        applicable::rows_and_changes(source, here, tables).await?,
+        of_tables(source, here, tables, WHOLE_DATABASE).await?,
     ]
     .concat();
     found.extend(
@@ -202,7 +238,7 @@ pub(crate) async fn of_copy_out(
     let mut found = [
         as_source(here).await?,
         as_target(target).await?,
-        applicable::rows_and_changes(here, target, tables).await?,
+        of_tables(here, target, tables, CHOSEN_TABLES).await?,
     ]
     .concat();
     found.extend(rights(target, Table::names(tables)).await?);

@@ -111,6 +111,7 @@ async fn sync_all_tables(context: &Context<'_>) -> Result<(Sides, Vec<Table>), E
     let sides = upkeep::settle(context).await?;
     let prefix = context.copy.prefix();
     let tables = tables(&sides.source, &context.copy.tables).await?;
+    refuse_all(&obstacles::of_listed_tables(&sides.source, &tables).await?)?;
     refuse_all(&obstacles::of_shapes(&sides.target, &tables).await?)?;
     fence::build(&sides.target, &prefix, &tables).await?;
     let new = publication::unpublished(&sides.source, &prefix, &tables).await?;

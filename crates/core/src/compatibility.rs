@@ -2,8 +2,8 @@
 //!
 //! Each node reports the newest format that it reads. Format 1 is that of commit 2612401, whose
 //! nodes report none. A new field is omitted while it has its default, so that older nodes need not
-//! know it (`tests/it/format.rs` checks this). A change that uses anything else that is new has a
-//! row in [`FEATURES`]: it is refused until every member reads that row's format.
+//! know it (`tests/it/format.rs` checks this). A new setting has a row in [`SETTINGS`], and
+//! anything else that is new has one in [`FEATURES`]. A change that uses it is refused until every member reads that row's format.
 //!
 //! An older node meets something that it does not know:
 //!
@@ -21,9 +21,9 @@
 use self::parts::{documents, drills, rules};
 use crate::NodeId;
 use crate::alert::Rule;
-use crate::document::Document;
 use crate::drill::Drill;
 use crate::scrub::SCRUB_FORMAT;
+use crate::settings::{DECLARED_FORMAT, SETTINGS};
 use crate::slots::GapCause;
 use crate::state::{Change, LeadChange, Source, State};
 use crate::status::NodeStatus;
@@ -34,7 +34,7 @@ use crate::upgrade::Upgrade;
 mod parts;
 
 /// The newest format that this program reads.
-pub const FORMAT: u32 = 28;
+pub const FORMAT: u32 = 29;
 
 /// The first format that has a second archive, and weekly, monthly and yearly backups.
 const SECOND_ARCHIVE_FORMAT: u32 = 28;
@@ -103,7 +103,7 @@ pub struct Feature {
     pub is_used: fn(&Change) -> bool,
 }
 
-/// Everything that format 1 lacks.
+/// Everything that format 1 lacks, apart from the fields of the cluster document.
 pub const FEATURES: &[Feature] = &[
     Feature {
         format: 2,
@@ -121,27 +121,6 @@ pub const FEATURES: &[Feature] = &[
         },
     },
     Feature {
-        format: 2,
-        name: "the targets `restore_ms` and `archive_lag_ms`",
-        is_used: |change| {
-            let has = |d: &&Document| d.targets.restore_ms.or(d.targets.archive_lag_ms).is_some();
-            documents(change).iter().any(has)
-        },
-    },
-    Feature {
-        format: 2,
-        name: "`archive` and `backup` in the cluster document",
-        // A document with a tier has an archive, too.
-        is_used: |change| {
-            documents(change).iter().any(|d| !d.archive.is_default() || !d.backup.is_default())
-        },
-    },
-    Feature {
-        format: 3,
-        name: "`regions` in the cluster document",
-        is_used: |change| documents(change).iter().any(|d| !d.regions.is_default()),
-    },
-    Feature {
         format: 3,
         name: "the alerts about regions",
         is_used: |change| {
@@ -153,13 +132,6 @@ pub const FEATURES: &[Feature] = &[
         format: 3,
         name: "the drill `region-cut`",
         is_used: |change| drills(change).contains(&Drill::RegionCut),
-    },
-    Feature {
-        format: 3,
-        name: "`attested.region-conflicts`",
-        is_used: |change| {
-            documents(change).iter().any(|d| d.attested.contains_key("region-conflicts"))
-        },
     },
     Feature {
         format: TABLES_FORMAT,
@@ -206,15 +178,6 @@ pub const FEATURES: &[Feature] = &[
                 Rule::Attention,
             ];
             rules(change).iter().any(|rule| new.contains(rule))
-        },
-    },
-    Feature {
-        format: FOLDER_FORMAT,
-        name: "`postgresql.max_wal_senders`",
-        // An older node owns this setting, and would refuse to write its configuration.
-        is_used: |change| {
-            let mut names = documents(change).into_iter().flat_map(|d| d.postgresql.keys());
-            names.any(|name| name.eq_ignore_ascii_case("max_wal_senders"))
         },
     },
     Feature {
@@ -307,23 +270,7 @@ pub const FEATURES: &[Feature] = &[
     Feature {
         format: 17,
         name: "`overlap_flush` in the cluster document",
-        is_used: |change| match change {
-            Change::Adopt { state } if state.has_overlapped => true,
-            change => documents(change).iter().any(|d| d.overlap_flush.is_some()),
-        },
-    },
-    Feature {
-        format: 17,
-        name: "`defaults` in the cluster document",
-        is_used: |change| documents(change).iter().any(|d| !d.defaults.is_empty()),
-    },
-    Feature {
-        format: 18,
-        name: "`replay_budget_ms` and `clone_max_rate_mb` in the cluster document",
-        is_used: |change| {
-            let budget = |d: &Document| d.replay_budget_ms.or(d.defaults.replay_budget_ms);
-            documents(change).iter().any(|d| budget(d).is_some() || d.clone_max_rate_mb.is_some())
-        },
+        is_used: |change| matches!(change, Change::Adopt { state } if state.has_overlapped),
     },
     Feature {
         format: DRAIN_FORMAT,
@@ -334,39 +281,11 @@ pub const FEATURES: &[Feature] = &[
         },
     },
     Feature {
-        format: 19,
-        name: "`gateway.application_name_add_host`",
-        is_used: |change| documents(change).iter().any(|d| d.gateway.application_name_add_host),
-    },
-    Feature {
-        format: DRAIN_FORMAT,
-        name: "`gateway.drain_ms` and `gateway.drain_notice_ms`",
-        is_used: |change| {
-            documents(change)
-                .iter()
-                .any(|d| d.gateway.drain_ms.or(d.gateway.drain_notice_ms).is_some())
-        },
-    },
-    Feature {
         format: crate::fitness::FITNESS_FORMAT,
         name: "the comparison of hosts with the writer's",
         is_used: |change| match change {
             Change::Adopt { state } => !state.baseline.is_unused(),
             change => matches!(change, Change::SetBaseline { .. } | Change::AllowUnfit { .. }),
-        },
-    },
-    Feature {
-        format: 19,
-        name: "PostgreSQL's timeouts and intervals of replication in the cluster document",
-        is_used: |change| {
-            let timers = [
-                "wal_receiver_status_interval",
-                "wal_receiver_timeout",
-                "wal_retrieve_retry_interval",
-                "wal_sender_timeout",
-            ];
-            let mut names = documents(change).into_iter().flat_map(|d| d.postgresql.keys());
-            names.any(|name| timers.iter().any(|timer| name.eq_ignore_ascii_case(timer)))
         },
     },
     Feature {
@@ -391,67 +310,16 @@ pub const FEATURES: &[Feature] = &[
         },
     },
     Feature {
-        format: 20,
-        name: "`failback_after_ms` in the cluster document",
-        is_used: |change| documents(change).iter().any(|d| d.failback_after_ms.is_some()),
-    },
-    Feature {
-        format: LOST_WORK_FORMAT,
-        name: "`attested.unlogged`",
-        is_used: |change| documents(change).iter().any(|d| d.attested.contains_key("unlogged")),
-    },
-    Feature {
-        format: LOST_WORK_FORMAT,
-        name: "`on_lost_work` in the settings of pools",
-        is_used: |change| {
-            documents(change).iter().any(|d| {
-                d.gateway.pool.on_lost_work.is_some()
-                    || d.gateway.pools.iter().any(|rule| rule.on_lost_work.is_some())
-            })
-        },
-    },
-    Feature {
-        format: 22,
-        name: "`gateway.stateful_functions` and `gateway.stateless_functions`",
-        is_used: |change| {
-            documents(change).iter().any(|d| {
-                !d.gateway.stateful_functions.is_empty()
-                    || !d.gateway.stateless_functions.is_empty()
-            })
-        },
-    },
-    Feature {
-        format: 23,
-        name: "`rewind_method` in the cluster document",
-        is_used: |change| documents(change).iter().any(|d| d.rewind_method.is_some()),
-    },
-    Feature {
-        format: 24,
-        name: "`name` in the cluster document",
-        is_used: |change| documents(change).iter().any(|d| d.name.is_some()),
-    },
-    Feature {
-        format: 25,
-        name: "`defaults.overlap_flush` in the cluster document",
-        is_used: |change| documents(change).iter().any(|d| d.defaults.overlap_flush),
-    },
-    Feature {
         format: CHOICES_FORMAT,
         name: "the mode `direct` of pools",
         is_used: |change| documents(change).iter().any(|d| d.gateway.uses_direct()),
     },
     Feature {
-        format: CHOICES_FORMAT,
-        name: "`gateway.chosen`",
-        is_used: |change| documents(change).iter().any(|d| !d.gateway.chosen.is_empty()),
-    },
-    Feature {
         format: SCRUB_FORMAT,
         name: "scrubs and repairs of pages",
         is_used: |change| match change {
-            Change::Scrub { .. } => true,
-            Change::Adopt { state } if !state.scrubs.is_unused() => true,
-            change => documents(change).iter().any(|d| d.defaults.scrub || !d.scrub.is_default()),
+            Change::Adopt { state } => !state.scrubs.is_unused(),
+            change => matches!(change, Change::Scrub { .. }),
         },
     },
     Feature {
@@ -461,20 +329,23 @@ pub const FEATURES: &[Feature] = &[
     },
     Feature {
         format: SECOND_ARCHIVE_FORMAT,
-        name: "a second archive",
-        is_used: |change| {
-            drills(change).contains(&Drill::RestoreSecond)
-                || documents(change).iter().any(|d| !d.archive.second.is_default())
+        name: "the drill `restore-second`",
+        is_used: |change| drills(change).contains(&Drill::RestoreSecond),
+    },
+    Feature {
+        format: DECLARED_FORMAT,
+        name: "`quorate start --keep-applied`",
+        is_used: |change| match change {
+            Change::Adopt { state } => state.applied_file.is_some(),
+            change => matches!(change, Change::ApplyFile { .. }),
         },
     },
     Feature {
-        format: SECOND_ARCHIVE_FORMAT,
-        name: "`keep_weekly`, `keep_monthly`, `keep_yearly` and `threads` in `[backup]`",
-        is_used: |change| {
-            documents(change).iter().map(|d| &d.backup).any(|it| {
-                it.keep_weekly.or(it.keep_monthly).or(it.keep_yearly).is_some()
-                    || it.threads.is_some()
-            })
+        format: DECLARED_FORMAT,
+        name: "a maintenance window",
+        is_used: |change| match change {
+            Change::Adopt { state } => !state.maintenance.is_unused(),
+            change => matches!(change, Change::Maintain { .. }),
         },
     },
 ];
@@ -490,9 +361,26 @@ fn has_taken_slots_along(state: &State) -> bool {
         || gaps.any(|gap| gap.cause == GapCause::Upgrade)
 }
 
-/// The newest of these features that a change uses.
-pub fn needed<'a>(change: &Change, features: &'a [Feature]) -> Option<&'a Feature> {
-    features.iter().filter(|f| (f.is_used)(change)).max_by_key(|f| f.format)
+/// The newest thing that a change uses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Need {
+    /// The first format that has it.
+    pub format: u32,
+    /// The name that users know.
+    pub name: String,
+}
+
+/// The newest of the settings and of these features that a change uses.
+pub fn needed(change: &Change, features: &[Feature]) -> Option<Need> {
+    let trees = Vec::from_iter(documents(change).into_iter().map(|it| serde_json::json!(it)));
+    let settings = SETTINGS.iter().rev().filter(|it| it.format > 1);
+    let settings = settings.filter(|it| trees.iter().any(|tree| it.is_in(tree))).map(|it| Need {
+        format: it.format,
+        name: format!("`{}` in the cluster document", it.path),
+    });
+    let features = features.iter().filter(|it| (it.is_used)(change));
+    let features = features.map(|it| Need { format: it.format, name: it.name.to_owned() });
+    features.chain(settings).max_by_key(|need| need.format)
 }
 
 /// Checks that every other member can read a change, by what each reported last.
@@ -504,8 +392,8 @@ pub fn check<'a>(
     features: &[Feature],
     mut others: impl Iterator<Item = (NodeId, Option<&'a NodeStatus>)>,
 ) -> Result<(), String> {
-    let Some(Feature { format, name, .. }) = needed(change, features) else { return Ok(()) };
-    let reads = |status: &NodeStatus| status.format >= *format;
+    let Some(Need { format, name }) = needed(change, features) else { return Ok(()) };
+    let reads = |status: &NodeStatus| status.format >= format;
     match others.find(|(_, status)| !status.is_some_and(reads)) {
         None => Ok(()),
         Some((node, Some(status))) => Err(format!(
@@ -539,6 +427,8 @@ pub fn in_use(state: &State) -> u32 {
     let least = if state.drained.is_empty() { least } else { DRAIN_FORMAT };
     let least = if state.baseline.is_unused() { least } else { crate::fitness::FITNESS_FORMAT };
     let least = if state.scrubs.is_unused() { least } else { SCRUB_FORMAT };
+    let is_declared = state.applied_file.is_some() || !state.maintenance.is_unused();
+    let least = if is_declared { DECLARED_FORMAT } else { least };
     needed(&change, FEATURES).map_or(1, |feature| feature.format).max(least)
 }
 
@@ -567,6 +457,7 @@ pub fn check_joining(
 mod tests {
     use super::*;
     use crate::Because;
+    use crate::document::Document;
     use crate::state::DocumentVersion;
 
     const PAUSE: Feature = Feature {
@@ -619,7 +510,7 @@ mod tests {
         }
         assert_eq!(check_joining(&state, FEATURES, n4, 2), Ok(()));
         let refused = check_joining(&state, FEATURES, n4, 1).unwrap_err();
-        let expected = "n4 runs an older Quorate, which does not support `archive` and `backup` in the \
+        let expected = "n4 runs an older Quorate, which does not support `archive` in the \
              cluster document. Install the other nodes' version on n4, then join again with the \
              same join token";
         assert_eq!(refused, expected);

@@ -9,11 +9,13 @@ use serde::{Deserialize, Serialize};
 use crate::backup::{self, ArchiveSpec, BackupSpec};
 use crate::because::list;
 use crate::contract::{Contract, ContractSpec};
+use crate::declared::{self, DatabaseSpec, RoleSpec};
 use crate::defaults::Defaults;
 use crate::drill::Targets;
 use crate::failback;
 use crate::gateway::{Gateway, SynchronousCommit};
 use crate::limits::BACKUP_RATE_MB_MAX;
+use crate::maintenance::MaintenanceSpec;
 use crate::region::{self, RegionsSpec};
 use crate::replay::BUDGETS_MS;
 use crate::role::{Preset, Role};
@@ -364,6 +366,15 @@ pub struct Document {
     /// This cluster as one of the regions that all write.
     #[serde(skip_serializing_if = "RegionsSpec::is_default")]
     pub regions: RegionsSpec,
+    /// When Quorate may restart nodes and their hosts.
+    #[serde(skip_serializing_if = "MaintenanceSpec::is_default")]
+    pub maintenance: MaintenanceSpec,
+    /// Roles that Quorate creates and alters. It never drops one.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub roles: BTreeMap<String, RoleSpec>,
+    /// Databases that Quorate creates and alters. It never drops one.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub databases: BTreeMap<String, DatabaseSpec>,
 }
 
 impl Default for Document {
@@ -400,6 +411,9 @@ impl Default for Document {
             backup: BackupSpec::default(),
             scrub: ScrubSpec::default(),
             regions: RegionsSpec::default(),
+            maintenance: MaintenanceSpec::default(),
+            roles: BTreeMap::new(),
+            databases: BTreeMap::new(),
         }
     }
 }
@@ -435,10 +449,12 @@ impl Document {
         Self { gateway: self.gateway.without_secrets(), ..self.clone() }
     }
 
-    /// The document for a follower, which has a name of its own, and may be too old to read one.
+    /// The document for a follower. It lacks newer parts of which a follower has its own, because that
+    /// may be too old to read them.
     #[must_use]
-    pub fn without_name(&self) -> Self {
-        Self { name: None, ..self.clone() }
+    pub fn for_follower(&self) -> Self {
+        let Self { name, maintenance, roles, databases, .. } = Self::default();
+        Self { name, maintenance, roles, databases, ..self.clone() }
     }
 
     /// Whether a standby sets `hot_standby_feedback`. One that answers fresh reads does by default:
@@ -544,6 +560,8 @@ impl Document {
                 bad(&format!("attested.{name}"), "name the person who attests the item".to_owned());
             }
         }
+        self.maintenance.validate(&mut bad);
+        declared::validate(&self.roles, &self.databases, &mut bad);
         for (name, spec) in &self.nodes {
             let field = format!("nodes.{name}.follow");
             if let Some(circle) = upstream::circle(self, *name) {

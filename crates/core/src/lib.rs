@@ -24,6 +24,7 @@ pub mod visible;
 // The replicated state, and the cluster document.
 pub mod combinations;
 pub mod compatibility;
+pub mod declared;
 pub mod defaults;
 pub mod document;
 pub mod role;
@@ -42,6 +43,7 @@ pub mod disk;
 pub mod drain;
 pub mod failback;
 pub mod invariant;
+pub mod maintenance;
 pub mod node;
 pub mod report;
 pub mod upstream;
@@ -96,6 +98,7 @@ pub mod upgrade;
 
 // Shards and quorum tables.
 pub mod scrub;
+pub mod settings;
 pub mod shards;
 pub mod tables;
 

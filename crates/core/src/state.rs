@@ -10,6 +10,7 @@ mod drills;
 mod epoch;
 pub mod follower_document;
 mod lead;
+mod maintenance;
 mod members;
 mod mirror;
 mod partners;
@@ -44,6 +45,7 @@ use crate::document::Document;
 use crate::drill::{Drill, Record, Running};
 use crate::fitness::{Baseline, Defect};
 use crate::limits::EVENTS_MAX;
+use crate::maintenance::{Maintenance, MaintenanceChange};
 use crate::report::Report;
 use crate::scrub::{ScrubChange, Scrubs};
 use crate::shards::Shards;
@@ -209,6 +211,12 @@ pub struct State {
     /// Scrubs and repairs of pages.
     #[serde(default, skip_serializing_if = "Scrubs::is_unused")]
     pub scrubs: Scrubs,
+    /// The hash of the document's file that was applied last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub applied_file: Option<String>,
+    /// The turns in the maintenance window.
+    #[serde(default, skip_serializing_if = "Maintenance::is_unused")]
+    pub maintenance: Maintenance,
     /// Whether `overlap_flush` was ever on. Nodes then compare their WAL after elections (R28).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_overlapped: bool,
@@ -287,6 +295,10 @@ pub enum Change {
     Pause { paused: bool, because: Because },
     /// Replaces the cluster document if it still is at `expect_version`.
     SetDocument { expect_version: u64, document: Document },
+    /// The same for the document of a file with this hash. An equal document gets no new version.
+    ApplyFile { expect_version: u64, document: Document, hash: String },
+    /// Begins or ends a turn in the maintenance window.
+    Maintain { change: MaintenanceChange },
     /// Starts over with one survivor after the majority was lost for good.
     ForceEpoch { survivor: NodeId, because: Because },
     /// Replaces the database with one that `node` has restored to this timeline (R17).
@@ -425,6 +437,10 @@ impl State {
             Change::SetDocument { expect_version, document } => {
                 self.set_document(at, *expect_version, document)
             }
+            Change::ApplyFile { expect_version, document, hash } => {
+                self.apply_file(at, *expect_version, document, hash)
+            }
+            Change::Maintain { change } => self.maintain(at, change),
             Change::Note { kind, because } => {
                 self.note(at, kind, because.clone());
                 Ok(())

@@ -1,6 +1,6 @@
 //! The status that a node reports with each heartbeat.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use schemars::JsonSchema;
@@ -368,6 +368,10 @@ pub struct NodeStatus {
     /// Its part in a switchover, a drain, a stop or a restart.
     #[serde(default, skip_serializing_if = "DrainStatus::is_default")]
     pub drain: DrainStatus,
+    /// As the writer, before planned work: the client ports of the sessions that its PostgreSQL has
+    /// opened. While there are any, gateways hold all other clients.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub nested_sessions: BTreeSet<u16>,
     /// Version of the cluster document that is in effect on its server.
     pub document: u64,
     /// As the coordinator: its last decision.
@@ -449,6 +453,7 @@ impl NodeStatus {
             backups: BackupFacts::default(),
             damage: Damage::default(),
             drain: DrainStatus::default(),
+            nested_sessions: BTreeSet::new(),
             document: 0,
             coordinating: None,
             vitals: Vitals::default(),

@@ -63,6 +63,9 @@ pub struct Vitals {
     /// Whether a recent sample of its PostgreSQL's sessions has succeeded.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sessions_sampled: bool,
+    /// Whether it has work for the maintenance window. The writer waits for such nodes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub maintenance_due: bool,
     /// Problems that only this node can see, such as those of its subsystems.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub findings: Vec<Finding>,

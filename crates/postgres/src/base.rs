@@ -8,6 +8,7 @@ pub(crate) mod files;
 pub(crate) mod install;
 pub mod limits;
 pub(crate) mod options;
+pub(crate) mod outgoing_ports;
 pub(crate) mod preload;
 pub(crate) mod procfs;
 pub(crate) mod staging;

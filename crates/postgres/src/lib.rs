@@ -52,6 +52,7 @@ pub use base::error::{Error, Retry};
 pub use base::install::Install;
 pub use base::limits;
 pub use base::options::{ServerOptions, User, group_id};
+pub use base::outgoing_ports::outgoing_ports;
 pub use base::preload::{SHARED_PRELOAD, preloaded_libraries};
 pub use base::target::Target;
 pub use base::{PORT, ROLE, SUPERUSER};
@@ -60,6 +61,7 @@ pub use datadir::conf::{
     Settings, SynchronousCommit, WalLevel, Written, check as check_setting, judge as judge_setting,
     kept_log, write as write_settings,
 };
+pub use datadir::conf::{check_anywhere as check_setting_anywhere, directs_cron_jobs};
 pub use datadir::contents::{Directory, examine, is_ours};
 pub use datadir::disk_probe::{DiskHealth, DiskProbe};
 pub use datadir::disk_reserve::{inodes, release_reserve, reserve, reserved, room, room_at};

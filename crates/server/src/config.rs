@@ -54,6 +54,24 @@ pub struct ConfigFile {
     /// The same for the cluster that follows or leads: `"db1:6433" = "203.0.113.7:16433"`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub follow_routes: BTreeMap<String, String>,
+    /// What this host does in the maintenance window.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub maintenance: Option<HostCommand>,
+}
+
+/// A command that runs once in each maintenance window, while its node is drained.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct HostCommand {
+    /// The program and its arguments, such as `["systemctl", "reboot"]`.
+    pub command: Vec<String>,
+    /// Another one, whose exit code 0 means that the command is needed. Unset: it always is.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub only_if: Vec<String>,
+    /// Milliseconds for which the node stays drained after the command, because a reboot begins only
+    /// after its command has returned. Unset: two minutes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settle_ms: Option<u64>,
 }
 
 /// PEM files for TLS with applications. Quorate reads them again every minute.
@@ -256,6 +274,11 @@ impl Config {
             receiver.check().with_context(|| format!("in {}", path.display()))?;
         }
         file.listen.check().with_context(|| format!("in {}", path.display()))?;
+        ensure!(
+            file.maintenance.as_ref().is_none_or(|it| !it.command.is_empty()),
+            "in {}: maintenance.command must name a program",
+            path.display()
+        );
         let dir = std::fs::canonicalize(dir)?;
         Ok(Self { dir, file })
     }

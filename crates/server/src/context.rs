@@ -35,6 +35,8 @@ pub(crate) struct Api {
     pub agent: Arc<Agent>,
     /// The node's directory, and its `quorate.toml` as it was at the start.
     pub config: Arc<crate::config::Config>,
+    /// The file of `quorate start --document`.
+    pub document_file: Option<Arc<DocumentFile>>,
     /// Conducts drills, and causes this node's failures in drills.
     pub conductor: Arc<Conductor>,
     /// Reads the gateway's metrics.
@@ -49,6 +51,14 @@ pub(crate) struct Api {
     pub extensions: Arc<Memo<quorate_advisor::review::Extensions>>,
     /// The subsystems.
     pub subsystems: Subsystems,
+}
+
+/// A file with the cluster document.
+#[derive(Debug)]
+pub(crate) struct DocumentFile {
+    pub path: std::path::PathBuf,
+    /// Whether the cluster follows it. Otherwise it gives only the first document.
+    pub is_kept: bool,
 }
 
 impl Api {

@@ -29,6 +29,7 @@ mod clock_sync;
 pub mod config;
 mod context;
 pub mod database;
+pub mod document_check;
 mod drain;
 pub mod drill;
 mod exposition;

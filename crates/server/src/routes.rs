@@ -8,7 +8,7 @@ mod address;
 mod alerts;
 pub(crate) mod clients;
 pub(crate) mod cluster;
-mod documents;
+pub(crate) mod documents;
 mod drain;
 pub(crate) mod drills;
 mod logs;

@@ -23,7 +23,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::config::{Config, cannot_listen, with_hint};
-use crate::context::Api;
+use crate::context::{Api, DocumentFile};
 use crate::database::claim;
 use crate::drain::Drain;
 use crate::drill::conductor::Conductor;
@@ -48,7 +48,7 @@ const SESSIONS_MAX: usize = 10_000;
 /// `quorate run`.
 pub async fn run(dir: &Path) -> Result<()> {
     crate::log::start()?;
-    run_node(dir, None).await.inspect_err(crate::log::keep_last_error)
+    run_node(dir, None, None).await.inspect_err(crate::log::keep_last_error)
 }
 
 /// `quorate start`.
@@ -56,10 +56,17 @@ pub async fn start(options: &peers::Options, origin: Option<peers::Origin<'_>>) 
     peers::supervise_if_first().await?;
     crate::log::start()?;
     let admission = peers::prepare(options, origin).await?;
-    run_node(&options.dir, Some(admission)).await.inspect_err(crate::log::keep_last_error)
+    let is_kept = options.keep_applied;
+    let file = options.document.as_ref().map(std::path::absolute).transpose()?;
+    let file = file.map(|path| Arc::new(DocumentFile { path, is_kept }));
+    run_node(&options.dir, Some(admission), file).await.inspect_err(crate::log::keep_last_error)
 }
 
-async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
+async fn run_node(
+    dir: &Path,
+    admission: Option<Arc<Admission>>,
+    document_file: Option<Arc<DocumentFile>>,
+) -> Result<()> {
     raise_open_files();
     quorate_postgres::become_subreaper()?;
     let config = Config::load(dir)?;
@@ -74,7 +81,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     let mut deaths = Deaths::fence(&node);
     let forming = admission.as_ref().map(|a| a.forming.watch(&node));
     crate::drain::resume(&node);
-    let world = Cluster::follow(&agent, forming);
+    let world = Cluster::follow(&agent, forming.clone());
     let [tls, web_tls] = [(); 2].map(|()| Arc::new(TlsSource::new(None)));
     let tls_findings = crate::tls::set_certificates(&config, &agent, &tls, &web_tls)?;
     let (ports, _socket_files) = crate::ports::open(&config)?;
@@ -92,6 +99,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
     let page = page::routes(meter.clone());
     let api = Api {
         config: Arc::new(config.clone()),
+        document_file,
         node: Arc::clone(&node),
         agent: Arc::clone(&agent),
         conductor,
@@ -109,6 +117,7 @@ async fn run_node(dir: &Path, admission: Option<Arc<Admission>>) -> Result<()> {
         logins.watch(tls_findings, Arc::clone(&world.directories));
     }
     crate::subsystems::serve_partners(&api);
+    crate::subsystems::start_operating(&api, move || forming.as_ref().and_then(|it| it.reason()));
     quorate_tasks::spawn("lock-owners", routes::clients::owners::run(api.clone()));
     let api = routes::router(api, crate::subsystems::routes(), page);
     let cancel = gateway.cancel_client();

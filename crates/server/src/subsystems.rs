@@ -3,11 +3,14 @@
 pub(crate) mod backups;
 mod ca;
 mod copies;
+mod cron_jobs;
 pub(crate) mod database;
+mod declared;
 pub(crate) mod follow;
 mod former_service;
 pub(crate) mod host_names;
 pub(crate) mod logins;
+mod maintenance;
 pub(crate) mod pools;
 pub(crate) mod regions;
 pub(crate) mod scrub;
@@ -51,6 +54,9 @@ fn all() -> Vec<Entry> {
         entry(tables::Tables::new),
         entry(|agent, _, _| copies::TableCopies::new(&agent.node)),
         entry(|agent, _, _| upgrade::Upgrades::new(agent)),
+        entry(|agent, _, _| cron_jobs::CronJobs::new(&agent.node)),
+        entry(|_, _, _| declared::Declared::default()),
+        entry(|agent, _, _| maintenance::Maintainer::new(&agent.node)),
         entry(|agent, _, _| pools::Pools::new(&agent.node)),
         entry(|agent, _, _| logins::Logins::new(&agent.node)),
         entry(|agent, config, _| former_service::FormerService::new(&agent.node, config)),
@@ -83,6 +89,19 @@ pub(crate) fn serve_partners(api: &Api) {
         api,
         streams::routes_of_partners().merge(upgrade::routes_of_partners()),
     );
+}
+
+/// Starts the subsystems that do an operator's work through the API's own handlers. `forming` gives the
+/// reason while a new cluster waits for its peers.
+pub(crate) fn start_operating(api: &Api, forming: impl Fn() -> Option<String> + Send + 'static) {
+    let api = api.clone();
+    quorate_tasks::spawn("operating", async move {
+        while forming().is_some() || api.node.parts.consensus.state().cluster_id.is_empty() {
+            quorate_tasks::tick(FINDINGS_EVERY).await;
+        }
+        declared::start(&api);
+        maintenance::start(&api);
+    });
 }
 
 /// Starts all subsystems, and passes their findings to this node's heartbeats.

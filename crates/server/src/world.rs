@@ -8,7 +8,7 @@ mod reach;
 mod replicas;
 mod silent_nodes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -156,6 +156,14 @@ impl Cluster {
         }
     }
 
+    fn nested_sessions(&self, writer: Writer) -> BTreeSet<u16> {
+        if writer.here {
+            return self.node.draining.nested_sessions();
+        }
+        let status = self.node.parts.health.status_of(writer.node);
+        status.map(|status| status.nested_sessions).unwrap_or_default()
+    }
+
     /// The message with which the gateway sends its clients away, if it does.
     fn draining(&self, state: &State) -> Option<&'static str> {
         let message = match state.drained.contains(&self.node.parts.me) {
@@ -204,6 +212,7 @@ impl Cluster {
             cut_off: cut_off.map(Into::into),
             draining: self.draining(&state),
             seeks_quiet: self.writer_seeks_quiet(),
+            nested_sessions: writer.map(|it| self.nested_sessions(it)).unwrap_or_default(),
             follows,
             replicas: self.replicas(&state, &document, &peers),
             silent: silent_nodes::silent(&peers),

@@ -14,6 +14,7 @@
 
 mod conninfo;
 mod error;
+mod extension_catalogs;
 pub mod handshake_signatures;
 pub mod limits;
 mod login;
@@ -24,6 +25,7 @@ pub mod tls;
 
 pub use conninfo::Conninfo;
 pub use error::Error;
+pub use extension_catalogs::ListedTables;
 pub use login::{Io, LoggedIn, LoginError, Trust, log_in, log_in_locally};
 pub use owner::{Owner, OwnerSession, Scan};
 pub use session::{Server, Session};

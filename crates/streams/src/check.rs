@@ -8,7 +8,7 @@ use quorate_core::human_readable::bytes;
 use quorate_core::limits::{SLOT_BUDGET_MIN, SLOT_WORDS_MAX};
 use quorate_core::state::State;
 use quorate_core::streams::{STREAMS_MAX, Stream, Table};
-use quorate_sql::{Error, Session};
+use quorate_sql::{Error, ListedTables, Session};
 use serde_json::json;
 
 use crate::catalog::{self, STRAYS};
@@ -19,6 +19,10 @@ use crate::snapshot::source;
 
 /// A publication that is never committed.
 const TRIAL: &str = "quorate_trial_of_stream";
+
+/// The way that works for a table of an extension's catalog.
+const THROUGH_A_TABLE: &str =
+    "Let a trigger copy the changes into an ordinary table, and name that one";
 
 /// The types that print the name of an object: `regclass` and its kin, and `aclitem`.
 const NAMING_TYPES: [u32; 13] =
@@ -126,8 +130,13 @@ async fn of_tables(
         db.batch("ROLLBACK").await?;
     }
     let (before, after) = (layouts(db, present).await?, layouts(db, &tables).await?);
+    let listed = ListedTables::of(db).await?;
     for (at, (table, layout)) in tables.iter().zip(&after).enumerate() {
         let Some(known) = before.get(at) else {
+            if let Some(why) = listed.obstacles(|id, _| layout.id == Some(id)).pop() {
+                checked.obstacles.push(format!("{why}. {THROUGH_A_TABLE}"));
+                continue;
+            }
             of_table(table, layout, checked);
             continue;
         };

@@ -73,6 +73,12 @@ SELECT json_agg(json_build_object(
             SELECT format('its chosen columns lack %I, which belongs to the key: choose it too', name) FROM unnest(key.names) name
             WHERE it -> 'columns' <> '[]' AND NOT it -> 'columns' ? name)
         || ARRAY(
+            SELECT format('some of its rows are in tables that inherit from it, such as %s: name those tables too', min(inhrelid::regclass::text))
+            FROM pg_inherits JOIN pg_class p ON p.oid = inhrelid JOIN pg_namespace pn ON pn.oid = p.relnamespace
+            WHERE inhparent = c.oid AND c.relkind = 'r' AND p.relpersistence <> 't'
+                AND NOT tables @> jsonb_build_array(jsonb_build_object('schema', pn.nspname, 'name', p.relname))
+            HAVING count(*) > 0)
+        || ARRAY(
             SELECT format('it is a partition of %s, which the stream has too: name only one of them', relid)
             FROM pg_partition_ancestors(c.oid) JOIN pg_class p ON p.oid = relid JOIN pg_namespace pn ON pn.oid = p.relnamespace
             WHERE relid <> c.oid AND tables @> jsonb_build_array(jsonb_build_object('schema', pn.nspname, 'name', p.relname)))

@@ -13,7 +13,7 @@ use quorate_core::observed;
 use quorate_core::upgrade::Upgrade;
 use quorate_postgres::version_check::{Needs, lacks, rejected_settings};
 use quorate_postgres::{Settings, Trial};
-use quorate_sql::{Error, Server, Session};
+use quorate_sql::{Error, ListedTables, Server, Session};
 use quorate_subscription::{Table, applicable, catalogs, owners_code, truncation};
 
 use crate::limits::UPGRADE_STREAMS_MAX;
@@ -154,6 +154,13 @@ async fn of_database(
     }
     notes.extend(owners_code::in_restore(db).await?);
     if ask.simple {
+        obstacles.extend(applicable::functions_of_indexes(db, tables).await?);
+        return Ok(Checked { obstacles, notes });
+    }
+    let listed = ListedTables::of(db).await?.obstacles(|_, _| true);
+    if !listed.is_empty() {
+        // The stream's other obstacles no longer matter.
+        obstacles.extend(listed.iter().map(|why| format!("{why}. Use --simple")));
         obstacles.extend(applicable::functions_of_indexes(db, tables).await?);
         return Ok(Checked { obstacles, notes });
     }

@@ -4,7 +4,8 @@ use quorate_core::upgrade::PREFIX;
 use quorate_sql::{Error, Session};
 use quorate_subscription::{Table, truncation};
 
-/// A concurrent build or drop has committed a part of its work before it ends.
+/// A concurrent build or drop has committed a part of its work before it ends. `pg_upgrade` restores
+/// these triggers, and may then still add other event triggers to their extensions.
 const GUARD: &str = "
     CREATE SCHEMA IF NOT EXISTS quorate_upgrade;
     CREATE OR REPLACE FUNCTION quorate_upgrade.guard() RETURNS event_trigger LANGUAGE plpgsql
@@ -20,7 +21,8 @@ const GUARD: &str = "
         ELSE
             is_lasting := EXISTS (SELECT FROM pg_event_trigger_ddl_commands() WHERE coalesce(object_identity, '') !~ 'pg_temp');
         END IF;
-        IF is_lasting AND current_setting('application_name') <> 'quorate agent' THEN
+        IF is_lasting AND current_setting('application_name') <> 'quorate agent'
+            AND current_setting('quorate_upgrade.restoring', true) IS DISTINCT FROM 'on' THEN
             RAISE object_not_in_prerequisite_state USING MESSAGE = format('%s cannot run during a major upgrade', TG_TAG),
                 HINT = 'The other version would lack the change. Run it after `quorate upgrade finish` or `quorate upgrade abandon`.';
         END IF;

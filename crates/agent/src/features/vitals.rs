@@ -82,6 +82,11 @@ impl Host {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).sessions_sampled = is_sampled;
     }
 
+    /// Stores whether this node has work for the maintenance window.
+    pub fn set_maintenance_due(&self, is_due: bool) {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).maintenance_due = is_due;
+    }
+
     /// Stores the findings of this node's subsystems.
     pub fn set_findings(&self, findings: Vec<Finding>) {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).findings = findings;

@@ -1,5 +1,7 @@
 //! Shows all tasks that planned work waits for transactions.
 
+use std::collections::BTreeSet;
+
 use quorate_core::drain::DrainStatus;
 use tokio::sync::watch;
 
@@ -8,6 +10,7 @@ use tokio::sync::watch;
 pub struct Draining {
     pub(crate) status: watch::Sender<DrainStatus>,
     pub(crate) progress: watch::Sender<Option<String>>,
+    pub(crate) nested_sessions: watch::Sender<BTreeSet<u16>>,
 }
 
 impl Draining {
@@ -19,6 +22,11 @@ impl Draining {
     /// Reports changes of the status.
     pub fn changes(&self) -> watch::Receiver<DrainStatus> {
         self.status.subscribe()
+    }
+
+    /// The client ports of the only sessions that may begin a transaction. Empty: all may.
+    pub fn nested_sessions(&self) -> BTreeSet<u16> {
+        self.nested_sessions.borrow().clone()
     }
 
     /// What the node waits for.

@@ -59,6 +59,7 @@ pub(super) fn publish(handles: &Handles, memory: &Memory, state: &State, decisio
         },
         damage: database.map(|d| d.damage.report()).unwrap_or_default(),
         drain: node.draining.status(),
+        nested_sessions: node.draining.nested_sessions(),
         document: memory.directory.document,
         coordinating: parts.consensus.is_leader().then(|| node.coordinator_reason()),
         symptoms: Default::default(),

@@ -1,5 +1,6 @@
 //! Lets the transactions on the local server finish before planned work ends them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,6 +27,10 @@ const CONFIRM_WAIT: Duration = Duration::from_millis(500);
 const NEWS_WAIT: Duration = Duration::from_millis(100);
 /// Longest wait for the local server's list of sessions.
 const ANSWER_WAIT: Duration = Duration::from_secs(3);
+/// Pause between two searches for sessions that the local server has opened.
+const NESTED_POLL: Duration = Duration::from_millis(20);
+/// Most such sessions that a heartbeat lists.
+const NESTED_SESSIONS_MAX: usize = 1000;
 /// Longest wait for an event to be recorded.
 const EVENT_WAIT: Duration = Duration::from_secs(1);
 
@@ -122,9 +127,8 @@ pub async fn hold_when_quiet<E>(
         }
         let held = hold(true)?;
         let limit = slowness.stretch(CALM_WAIT).min(hold_max.max(CALM_WAIT));
-        if timeout(limit, calm(node, Duration::MAX)).await.is_ok()
-            && successor_reads(node) == StandbyReads::Finished
-        {
+        let is_calm = timeout(limit, calm_with_nested_sessions(node, hold)).await;
+        if is_calm.ok().transpose()?.is_some() && successor_reads(node) == StandbyReads::Finished {
             return Ok(held);
         }
         next_hold = hold(false)? + BETWEEN_HOLDS;
@@ -133,6 +137,51 @@ pub async fn hold_when_quiet<E>(
     let _ = timeout(hold_max.max(CALM_WAIT), calm(node, patience.limit.max(CALM_WAIT))).await;
     name_ended(node, work, &busy(node).await.unwrap_or_default()).await;
     Ok(held)
+}
+
+/// Waits for [`calm`]. A transaction may need a session that its backend has opened through a gateway,
+/// as for `postgres_fdw`. The gateways then serve such sessions, and only those, until it has ended.
+async fn calm_with_nested_sessions<E>(
+    node: &Node,
+    hold: impl Fn(bool) -> Result<Moment, E>,
+) -> Result<(), E> {
+    let _all_alike = Undo(node, |node| report_nested(node, BTreeSet::new()));
+    let mut ports = BTreeSet::new();
+    loop {
+        let first_port = async {
+            while ports.is_empty() {
+                sleep(LOOK).await;
+                ports = ports_of(&busy(node).await.unwrap_or_default()).await;
+            }
+        };
+        tokio::select! {
+            () = calm(node, Duration::MAX) => return Ok(()),
+            () = first_port => {}
+        }
+        report_nested(node, ports.clone());
+        hold(false)?;
+        while let Some(sessions) = busy(node).await.filter(|sessions| !sessions.is_empty()) {
+            ports.extend(ports_of(&sessions).await);
+            report_nested(node, ports.clone());
+            sleep(NESTED_POLL).await;
+        }
+        hold(true)?;
+        ports.clear();
+    }
+}
+
+async fn ports_of(sessions: &[BusySession]) -> BTreeSet<u16> {
+    let pids: Vec<i32> = sessions.iter().map(|session| session.pid).collect();
+    let ports = tokio::task::spawn_blocking(move || quorate_postgres::outgoing_ports(&pids));
+    ports.await.unwrap_or_default()
+}
+
+fn report_nested(node: &Node, ports: BTreeSet<u16>) {
+    let ports: BTreeSet<u16> = ports.into_iter().take(NESTED_SESSIONS_MAX).collect();
+    if node.draining.nested_sessions.send_replace(ports.clone()) != ports {
+        node.draining.status.send_modify(|_| {});
+        node.wake.notify_one();
+    }
 }
 
 /// Waits until the gateways hold their clients, and no transaction below this age runs. Several

@@ -33,7 +33,9 @@ pub(super) fn drills(change: &Change) -> Vec<Drill> {
 /// The cluster documents that a change carries.
 pub(super) fn documents(change: &Change) -> Vec<&Document> {
     match change {
-        Change::Found { document, .. } | Change::SetDocument { document, .. } => vec![document],
+        Change::Found { document, .. }
+        | Change::SetDocument { document, .. }
+        | Change::ApplyFile { document, .. } => vec![document],
         Change::Adopt { state } => state.documents.iter().map(|v| &*v.document).collect(),
         _ => Vec::new(),
     }

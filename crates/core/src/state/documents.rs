@@ -10,6 +10,22 @@ use crate::document::Document;
 use crate::limits::DOCUMENTS_MAX;
 
 impl State {
+    pub(super) fn apply_file(
+        &mut self,
+        at: WallMillis,
+        expect: u64,
+        document: &Document,
+        hash: &str,
+    ) -> Applied {
+        if self.document_version() != expect || *self.document() != *document {
+            self.set_document(at, expect, document)?;
+            let text = format!("version {} is that of the document's file", expect + 1);
+            self.note(at, "config", Because::new("op-config", text));
+        }
+        self.applied_file = Some(hash.to_owned());
+        Ok(())
+    }
+
     pub(super) fn set_document(
         &mut self,
         at: WallMillis,

@@ -7,37 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value};
 
 use crate::document::Document;
+use crate::settings::SETTINGS;
 
-/// What describes a cluster's own nodes, its commit rule and its archive's place. `State::apply` uses
-/// this list, so a change for a setting that exists needs a storage format.
-const OWN: [&str; 26] = [
-    "archive.second",
-    "archive.to",
-    "attested",
-    "backup.from",
-    "clone_max_rate_mb",
-    "copies",
-    "copy_zones",
-    "failback_after_ms",
-    "level",
-    "max_lag_on_failover",
-    "min_copies",
-    "min_copy_zones",
-    "name",
-    "nodes",
-    "overlap_flush",
-    "postgresql.archive_command",
-    "postgresql.archive_library",
-    "postgresql.archive_mode",
-    "regions",
-    "replay_budget_ms",
-    "rewind_method",
-    "semi_sync_timeout_ms",
-    "suspect_after_ms",
-    "sync_nodes",
-    "tier",
-    "timing",
-];
 /// What a cluster without an archive has no use for.
 const OF_ARCHIVE: [&str; 4] = ["archive", "backup", "targets.archive_lag_ms", "targets.restore_ms"];
 
@@ -80,7 +51,8 @@ pub fn merged(
 
 fn is_own(own: &Document, path: &str) -> bool {
     let unused = if own.archive.to.is_none() { &OF_ARCHIVE[..] } else { &[] };
-    OWN.iter().chain(unused).any(|part| is_in(&path.to_ascii_lowercase(), part))
+    let parts = SETTINGS.iter().filter(|it| it.is_own).map(|it| &it.path);
+    parts.chain(unused).any(|part| is_in(&path.to_ascii_lowercase(), part))
 }
 
 fn is_in(path: &str, part: &str) -> bool {

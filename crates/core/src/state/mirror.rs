@@ -91,7 +91,7 @@ impl State {
         (lead.leads() || lead.given.is_some() && !lead.is_returned).then(|| Records {
             cluster: self.cluster_id.clone(),
             number: lead.number,
-            document: self.document().without_name(),
+            document: self.document().for_follower(),
             overrides: lead.mirror.as_ref().map(|it| it.overrides.clone()),
             streams: self.streams.clone(),
             slots: self.slots.clone(),

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::authority::{commit_rule as rule, lease};
 use quorate_core::gateway::access;
+use quorate_core::settings::SETTINGS;
 use quorate_core::{
     alert, authority, backup, because, contract, document, drill, gateway, health, invariant,
     report, role, state, status, validation,
@@ -17,11 +18,11 @@ use serde_json::Value;
 
 const FORMAT_1: &str = include_str!("format/1.json");
 
-/// Fields and variants that format 1 lacks. Before you add one here:
+/// Fields and variants that format 1 lacks, apart from the top of the cluster document. Before you add one here:
 ///
 /// - Omit a field while it has its default.
-/// - Add a row to `quorate_core::compatibility::FEATURES` if users can set it, or a change carries
-///   it.
+/// - Add a row to `quorate_core::settings::SETTINGS` if users can set it, or to
+///   `quorate_core::compatibility::FEATURES` if a change carries it.
 /// - Send no new variant in a heartbeat while a member does not read it: such a member ignores the
 ///   heartbeat and grants no lease.
 const NEWER: &[(&str, &str)] = &[
@@ -73,18 +74,6 @@ const NEWER: &[(&str, &str)] = &[
     ("backup::BackupSpec", "threads"),
     ("backup::Gap", "from"),
     ("backup::Gap", "to"),
-    ("document::Document", "archive"),
-    ("document::Document", "backup"),
-    ("document::Document", "clone_max_rate_mb"),
-    ("document::Document", "defaults"),
-    ("document::Document", "failback_after_ms"),
-    ("document::Document", "name"),
-    ("document::Document", "overlap_flush"),
-    ("document::Document", "regions"),
-    ("document::Document", "replay_budget_ms"),
-    ("document::Document", "rewind_method"),
-    ("document::Document", "scrub"),
-    ("document::Document", "tier"),
     ("drill::Drill", "bad-page"),
     ("drill::Drill", "region-cut"),
     ("drill::Drill", "restore-second"),
@@ -114,10 +103,12 @@ const NEWER: &[(&str, &str)] = &[
     ("slots::GapCause", "forced_lead"),
     ("slots::GapCause", "upgrade"),
     ("state::Change", "allow_unfit"),
+    ("state::Change", "apply_file"),
     ("state::Change", "archive"),
     ("state::Change", "ca"),
     ("state::Change", "drain"),
     ("state::Change", "lead"),
+    ("state::Change", "maintain"),
     ("state::Change", "put_copy"),
     ("state::Change", "put_shards"),
     ("state::Change", "put_upgrade"),
@@ -127,6 +118,7 @@ const NEWER: &[(&str, &str)] = &[
     ("state::Change", "stream"),
     ("state::Change", "switch_version"),
     ("state::Change", "tables"),
+    ("state::State", "applied_file"),
     ("state::State", "archive"),
     ("state::State", "baseline"),
     ("state::State", "ca_rotation"),
@@ -134,6 +126,7 @@ const NEWER: &[(&str, &str)] = &[
     ("state::State", "drained"),
     ("state::State", "has_overlapped"),
     ("state::State", "lead"),
+    ("state::State", "maintenance"),
     ("state::State", "scrubs"),
     ("state::State", "shards"),
     ("state::State", "streams"),
@@ -146,6 +139,7 @@ const NEWER: &[(&str, &str)] = &[
     ("status::NodeStatus", "damage"),
     ("status::NodeStatus", "drain"),
     ("status::NodeStatus", "format"),
+    ("status::NodeStatus", "nested_sessions"),
     ("status::NodeStatus", "ready_slots"),
     ("status::NodeStatus", "symptoms"),
     ("status::Surrender", "end"),
@@ -157,6 +151,7 @@ const NEWER: &[(&str, &str)] = &[
     ("status::Vitals", "fitness"),
     ("status::Vitals", "host"),
     ("status::Vitals", "load_percent"),
+    ("status::Vitals", "maintenance_due"),
     ("status::Vitals", "missing_libraries"),
     ("status::Vitals", "refused_copies"),
     ("status::Vitals", "sessions_sampled"),
@@ -206,8 +201,9 @@ fn new_fields_and_variants_are_listed() {
     let written: Value = serde_json::from_str(FORMAT_1).unwrap();
     let known: BTreeMap<String, BTreeSet<String>> =
         serde_json::from_value(written["names"].clone()).unwrap();
-    let newer =
-        BTreeSet::from_iter(NEWER.iter().map(|&(of, name)| (of.to_owned(), name.to_owned())));
+    let declared = SETTINGS.iter().filter(|it| it.format > 1 && !it.path.contains('.'));
+    let newer = NEWER.iter().copied().chain(declared.map(|it| ("document::Document", it.path)));
+    let newer = BTreeSet::from_iter(newer.map(|(of, name)| (of.to_owned(), name.to_owned())));
     let now = names_now();
     let now =
         now.iter().flat_map(|(of, names)| names.iter().map(|n| ((*of).to_owned(), n.clone())));

@@ -12,4 +12,5 @@ mod lead_model;
 mod lease;
 mod model;
 mod node;
+mod settings;
 mod state;

@@ -1,5 +1,6 @@
 //! `quorate start`: the same command on every host creates, joins, resumes and replaces.
 
+mod from_git;
 mod hosts;
 mod origins;
 
@@ -59,15 +60,15 @@ fn empty_peers_form_one_cluster_only_when_all_agree() -> Result<()> {
 #[ignore = "long"]
 fn only_the_founder_needs_the_first_document() -> Result<()> {
     let _scenario = Scenario::new(
-        "a first document that names an archive ends the node that would create the cluster, and \
+        "a first document that names a region ends the node that would create the cluster, and \
          no node that joins",
     );
     let mut hosts = Hosts::on_loopback()?;
-    hosts.write("later.toml", "[archive]\nto = \"/mnt/backups\"\n")?;
+    hosts.write("later.toml", "[regions]\nname = 'us'\ndatabase = 'a'\npeers = ['eu']\n")?;
     let later = [("QUORATE_DOCUMENT", "../later.toml")];
     (0..3).try_for_each(|host| hosts.start_with(host, &later))?;
     ensure!(hosts.wait_ended(0)? == Some(1) && hosts.is_untouched(0), "n1 has used the document");
-    hosts.wait_log(0, "quorate: --document: a first cluster document can name no archive")?;
+    hosts.wait_log(0, "quorate: --document: a first cluster document can name no other region")?;
     hosts.start(0)?;
     hosts.wait_whole()?;
     hosts.check_logs(1)

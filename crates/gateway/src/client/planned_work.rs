@@ -4,7 +4,9 @@
 use quorate_core::drain::LONG_TRANSACTION;
 
 use crate::client::Client;
+use crate::net::address::SOCKET;
 use crate::worker::drain::is_concerned;
+use crate::worker::handle::Handle;
 use crate::worker::thread::{Micros, Worker};
 
 /// How long an idle client stays after its last answer. Drivers take an error that arrives together
@@ -24,14 +26,23 @@ impl LastTransaction {
         worker.micros() >= self.ended + LINGER
     }
 
-    /// Whether the client's next transaction waits for the switchover, because this one was long. A
-    /// few such clients would otherwise never leave a quiet moment. The wait ends after `hold_ms`.
+    /// Whether the client's next transaction waits for the switchover.
+    ///
+    /// It does if this one was long, because a few such clients would otherwise never leave a quiet
+    /// moment. That wait ends after `hold_ms`. It also does while the writer serves only the sessions
+    /// that its own server has opened, because other transactions need those in order to end.
     #[inline]
-    pub(crate) fn yields(self, worker: &Worker) -> bool {
-        u128::from(self.took) >= LONG_TRANSACTION.as_micros() && {
-            let view = worker.view();
-            view.seeks_quiet && worker.micros() < self.ended + 1000 * view.wanted.hold_ms
+    pub(crate) fn yields(self, worker: &Worker, client: &Handle) -> bool {
+        if !worker.seeks_quiet() {
+            return false;
         }
+        let view = worker.view();
+        if !view.nested_sessions.is_empty() {
+            return client.address != SOCKET
+                && !view.nested_sessions.contains(&client.address.port());
+        }
+        u128::from(self.took) >= LONG_TRANSACTION.as_micros()
+            && worker.micros() < self.ended + 1000 * view.wanted.hold_ms
     }
 }
 
@@ -48,5 +59,5 @@ pub(crate) fn must_leave(worker: &Worker, client: &Client) -> bool {
 /// See [`LastTransaction::yields`].
 #[inline]
 pub(crate) fn yields(worker: &Worker, client: &Client) -> bool {
-    client.recent.last.yields(worker)
+    client.recent.last.yields(worker, &client.handle)
 }

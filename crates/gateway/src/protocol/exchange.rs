@@ -526,7 +526,8 @@ impl Exchange {
         let code = body.and_then(|b| Fields::parse(b).ok()).map_or(*b"XX000", |f| sqlstate(&f));
         let ours = !self.is_for_client();
         let hinted = rejected_writes::hinted(code, body, self.only_reads.as_deref())
-            .or_else(|| self.full.clone().filter(|_| code == rejected_writes::CODE));
+            .or_else(|| self.full.clone().filter(|_| code == rejected_writes::CODE))
+            .or_else(|| super::new_session::hinted(body));
         if self.expect.front().is_none_or(|e| e.kind == Kind::Query) {
             let undo =
                 self.expect.front_mut().map(|e| std::mem::replace(&mut e.undo, Undo::Nothing));

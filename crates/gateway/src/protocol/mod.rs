@@ -10,6 +10,7 @@ pub(crate) mod flow;
 pub(crate) mod group;
 pub(crate) mod holdback;
 pub(crate) mod message;
+pub(crate) mod new_session;
 pub(crate) mod partial_message;
 pub(crate) mod prepared_statements;
 pub(crate) mod process_ids;

@@ -170,6 +170,12 @@ impl Worker {
         self.view.borrow().draining.is_some()
     }
 
+    /// Whether the writer prepares planned work.
+    #[inline]
+    pub(crate) fn seeks_quiet(&self) -> bool {
+        self.view.borrow().seeks_quiet
+    }
+
     pub(crate) fn pace(&self) -> Pace {
         self.view.borrow().pace
     }
@@ -466,7 +472,7 @@ impl Worker {
             }
             self.no_writer.set(view.writer.is_none().then(|| self.coarse()));
         }
-        let plans = |view: &View| (view.draining, view.seeks_quiet);
+        let plans = |view: &View| (view.draining, view.seeks_quiet, view.nested_sessions.len());
         if before.writer != view.writer || view.writer.is_none() || plans(&before) != plans(&view) {
             self.wake(|client| client.pin.get().is_some());
         }
@@ -529,7 +535,7 @@ impl Worker {
             if self.is_draining() {
                 drain::nudge(&self);
             }
-            if held && !self.holds_pinned() || self.is_draining() || self.view().seeks_quiet {
+            if held && !self.holds_pinned() || self.is_draining() || self.seeks_quiet() {
                 self.wake(|client| client.pin.get().is_some());
             }
             ticks += 1;

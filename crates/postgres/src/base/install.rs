@@ -82,7 +82,6 @@ impl Install {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    #[cfg(test)]
     pub(crate) fn imagined() -> Self {
         Self(Mutex::new(Programs { bin_dir: "/x".into(), major: 15, version: "15.1".into() }))
     }

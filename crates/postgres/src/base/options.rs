@@ -114,6 +114,20 @@ fn entry(database: &str, field: usize, value: &str) -> Option<Vec<String>> {
 }
 
 impl ServerOptions {
+    /// A server of the oldest version that exists nowhere.
+    pub(crate) fn imagined(dir: &Path) -> Self {
+        Self {
+            install: Install::imagined(),
+            data_dir: dir.to_owned(),
+            run_dir: dir.join("run"),
+            relay_dir: dir.join("relay"),
+            log_file: dir.join("log"),
+            wal_dir: None,
+            environment: Default::default(),
+            run_as: None,
+        }
+    }
+
     /// The private socket.
     pub fn socket(&self) -> PathBuf {
         socket_in(&self.run_dir)

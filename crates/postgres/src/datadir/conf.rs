@@ -132,7 +132,7 @@ pub(crate) const CITUS_HOST: &str = "citus.local_hostname";
 
 const WAL_SENDERS: &str = "max_wal_senders";
 
-const CRON_WORKERS: &str = "cron.use_background_workers";
+const CRON_HOST: &str = "cron.host";
 
 /// Keeps the lag of standbys and copies up to date, and ends no connection.
 const STATUS_INTERVAL: (&str, &str) = ("wal_receiver_status_interval", "1s");
@@ -217,12 +217,16 @@ pub(crate) fn lasting(dir: &Path, parameters: &BTreeMap<String, String>) -> Resu
     let path = dir.join(FILE);
     let written = read(&path).map_err(Error::io("read", &path))?;
     let written = String::from_utf8_lossy(&written);
-    let needed = ["wal_level", "max_replication_slots", WAL_SENDERS, CRON_WORKERS];
+    let needed = ["wal_level", "max_replication_slots", WAL_SENDERS];
     let lasts = |line: &&str| {
         line.trim_end().ends_with(SIZED)
             || line.split_once(" = ").is_some_and(|(name, _)| needed.contains(&name))
     };
     let mut text: String = written.split_inclusive('\n').filter(lasts).collect();
+    // The ordinary server's rules of access may not admit pg_cron's connections.
+    if directs_cron_jobs(parameters) {
+        line(&mut text, "cron.use_background_workers", "on");
+    }
     for (name, value) in parameters {
         line(&mut text, name, value);
     }
@@ -367,11 +371,14 @@ impl SynchronousCommit {
     }
 }
 
+/// Whether pg_cron is preloaded, and the users have left the way of its jobs to Quorate.
+///
 /// By default, pg_cron connects to `localhost:5432`, where this server does not listen, and another
-/// one may. Background workers need no connection. A user's own value comes later in the file.
-fn needs_cron_workers(parameters: &BTreeMap<String, String>) -> bool {
+/// one may. It also stores the host with each job, so the host must be the same on all nodes. With an
+/// empty one, libpq takes the server's `PGHOST`, which is the private socket.
+pub fn directs_cron_jobs(parameters: &BTreeMap<String, String>) -> bool {
     let preloaded = parameters.get("shared_preload_libraries");
-    preloaded.is_some_and(|list| list.contains("pg_cron")) && !parameters.contains_key("cron.host")
+    preloaded.is_some_and(|list| list.contains("pg_cron")) && !parameters.contains_key(CRON_HOST)
 }
 
 fn render(options: &ServerOptions, settings: &Settings) -> Result<String, Error> {
@@ -380,8 +387,8 @@ fn render(options: &ServerOptions, settings: &Settings) -> Result<String, Error>
     let owned: Vec<&str> =
         constant.iter().chain(&chosen).map(|(name, _)| *name).chain(COMMAND_LINE_ONLY).collect();
     let mut text = String::from("# Written by Quorate; Quorate overwrites your changes.\n\n");
-    if needs_cron_workers(&settings.parameters) {
-        line(&mut text, CRON_WORKERS, "on");
+    if directs_cron_jobs(&settings.parameters) {
+        line(&mut text, CRON_HOST, "");
     }
     if quorate_core::shards::preloads_citus(&settings.parameters) {
         line(&mut text, CITUS_HOST, &options.run_dir.to_string_lossy());
@@ -425,6 +432,14 @@ pub fn check(options: &ServerOptions, name: &str, value: &str) -> Result<(), Err
     }
     let parameters = BTreeMap::from([(name.to_owned(), value.to_owned())]);
     render(options, &Settings { parameters, ..Settings::default() }).map(drop)
+}
+
+/// The same for any supported version on any host.
+///
+/// # Errors
+/// [`Error::Setting`].
+pub fn check_anywhere(name: &str, value: &str) -> Result<(), Error> {
+    check(&ServerOptions::imagined(Path::new("/")), name, value)
 }
 
 /// The present `wal_keep_size` in megabytes; `None` when `quorate.conf` does not exist yet.
@@ -516,11 +531,11 @@ mod tests {
     use crate::base::options::conninfo;
 
     #[test]
-    fn pg_cron_runs_its_jobs_without_a_connection() {
+    fn pg_cron_gets_an_empty_host_unless_the_users_name_one() {
         let mut settings = Settings::default();
         let has = |settings: &Settings| {
             let text = render(&options(Path::new("/x")), settings).unwrap();
-            text.contains("cron.use_background_workers = 'on'")
+            text.contains("cron.host = ''")
         };
         assert!(!has(&settings));
         settings.parameters.insert("shared_preload_libraries".into(), "a, pg_cron".into());
@@ -528,19 +543,9 @@ mod tests {
         settings.parameters.insert("cron.host".into(), "/run".into());
         assert!(!has(&settings));
     }
-    use crate::base::install::Install;
 
     fn options(dir: &Path) -> ServerOptions {
-        ServerOptions {
-            install: Install::imagined(),
-            data_dir: dir.to_owned(),
-            run_dir: dir.join("run"),
-            relay_dir: dir.join("relay"),
-            log_file: dir.join("log"),
-            wal_dir: None,
-            environment: Default::default(),
-            run_as: None,
-        }
+        ServerOptions::imagined(dir)
     }
 
     #[test]

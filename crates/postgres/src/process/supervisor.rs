@@ -353,6 +353,10 @@ fn spawn(options: &ServerOptions, how: Start, log: &OwnedFd) -> Result<Child, Er
     let log = || log.try_clone().map_err(Error::io("share the pipe for", &options.log_file));
     let mut command = Command::new(options.install.tool("postgres"));
     crate::base::environment::set(&mut command, "postgres", &options.environment);
+    // As on an ordinary server, a connection without a host reaches the server itself.
+    if !options.environment.contains_key("PGHOST") {
+        command.env("PGHOST", &options.run_dir);
+    }
     command.arg("-D").arg(&options.data_dir);
     let mut fixed = conf::fixed(options)?;
     match how {

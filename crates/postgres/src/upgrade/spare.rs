@@ -196,7 +196,7 @@ pub async fn upgrade(
     conf::write(new, settings)?;
 
     let apart = "-c synchronous_standby_names= -c archive_mode=off -c shared_buffers=128MB -c huge_pages=off \
-                 -c default_transaction_read_only=off -c statement_timeout=0";
+                 -c default_transaction_read_only=off -c statement_timeout=0 -c quorate_upgrade.restoring=on";
     let mut command = tool::command(new, "pg_upgrade");
     command.arg("-b").arg(old.install.bin_dir()).arg("-B").arg(new.install.bin_dir());
     command.arg("-d").arg(&old.data_dir).arg("-D").arg(&new.data_dir).arg("-s").arg(&new.run_dir);

@@ -103,6 +103,7 @@ pub(super) fn new_file(global: &Global, args: &NodeArgs, witness: bool) -> Resul
         advertise,
         zone: args.zone.clone(),
         witness,
+        maintenance: None,
         listen: Listen {
             gateway: at(args.gateway.unwrap_or(Listen::default().gateway)),
             socket: Paths(socket_dirs(global, args)?),

@@ -1,14 +1,16 @@
 //! `quorate config`: shows, changes, compares and rolls back the cluster document.
 
 mod choices;
+mod file;
 mod get;
 mod origins;
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use quorate_api::cluster::Status;
 use quorate_api::documents::{DocumentRequest, Documents, DocumentsQuery, SetDocument};
 use quorate_api::tier;
@@ -37,7 +39,7 @@ pub enum ConfigCommand {
         key: String,
     },
     /// Edit the cluster document with $EDITOR, then check and apply it.
-    Edit,
+    Edit(Override),
     /// Change one setting, and keep the others.
     Set {
         /// The setting, such as gateway.pool.size or postgresql.work_mem.
@@ -48,6 +50,8 @@ pub enum ConfigCommand {
         /// Only check the value and show the changes.
         #[arg(long)]
         dry_run: bool,
+        #[command(flatten)]
+        file_override: Override,
     },
     /// Return one setting to its default, and keep the others.
     Unset {
@@ -56,6 +60,8 @@ pub enum ConfigCommand {
         /// Only show the changes.
         #[arg(long)]
         dry_run: bool,
+        #[command(flatten)]
+        file_override: Override,
     },
     /// Replace the whole cluster document with a file (`-`: standard input). Omitted settings
     /// return to their defaults. An omitted section `defaults` stays as it is.
@@ -65,6 +71,8 @@ pub enum ConfigCommand {
         /// Only check the cluster document and show the changes.
         #[arg(long)]
         dry_run: bool,
+        #[command(flatten)]
+        file_override: Override,
     },
     /// List all stored versions with their changes.
     History,
@@ -72,7 +80,45 @@ pub enum ConfigCommand {
     Rollback {
         /// The version.
         version: u64,
+        #[command(flatten)]
+        file_override: Override,
     },
+    /// Check a file with a cluster document (`-`: standard input). It needs no cluster.
+    Check {
+        /// The file.
+        file: PathBuf,
+    },
+    /// Wait until the cluster has applied this node's files: that of `quorate start --keep-applied`,
+    /// and the declared roles, databases and passwords.
+    Wait {
+        /// Seconds after which the command fails.
+        #[arg(long, default_value_t = 120, value_name = "SECONDS")]
+        timeout: u64,
+    },
+    /// Apply the document's file and the declared roles and databases again. That undoes overrides
+    /// and changes by SQL, and creates dropped objects anew.
+    Reapply,
+}
+
+/// The option of all commands that change the document.
+#[derive(Debug, Clone, Copy, Args)]
+pub struct Override {
+    /// Make the change although the cluster follows a file. It lasts until that file changes.
+    #[arg(long)]
+    override_file: bool,
+}
+
+/// How a change is sent.
+#[derive(Debug, Clone, Copy)]
+struct Sending {
+    dry_run: bool,
+    override_file: bool,
+}
+
+impl Override {
+    fn sending(self, dry_run: bool) -> Sending {
+        Sending { dry_run, override_file: self.override_file }
+    }
 }
 
 /// Runs one `config` command.
@@ -80,34 +126,41 @@ pub(crate) async fn config(global: &Global, command: ConfigCommand) -> Result<()
     match command {
         ConfigCommand::Show { version } => show_document(global, version).await,
         ConfigCommand::Get { key } => get::get(global, &key).await,
-        ConfigCommand::Edit => edit(global).await,
-        ConfigCommand::Apply { file, dry_run } => {
+        ConfigCommand::Edit(file_override) => edit(global, file_override.sending(false)).await,
+        ConfigCommand::Check { file } => file::check(global, &file),
+        ConfigCommand::Wait { timeout } => file::wait(global, timeout).await,
+        ConfigCommand::Reapply => file::reapply(global).await,
+        ConfigCommand::Apply { file, dry_run, file_override } => {
             let text = text_file::read(file.as_ref())?;
             if text.trim().is_empty() {
                 return Err(Failure::Refused(EMPTY.to_owned()).into());
             }
-            let now = change(global, dry_run, |now| with_defaults(now, &text)).await?;
+            let now =
+                change(global, file_override.sending(dry_run), |now| with_defaults(now, &text))
+                    .await?;
             if let Some(note) = reset_note(&now, &with_defaults(&now.document, &text)?)? {
                 eprintln!("note: {}", visible::line(&note));
             }
             Ok(())
         }
-        ConfigCommand::Set { key, value, dry_run } => {
+        ConfigCommand::Set { key, value, dry_run, file_override } => {
             let choice = choices::of_key(global, &key).await?;
             let edit =
                 |now: &Document| choices::confirm(now, choice, with_value(now, &key, &value)?);
-            change(global, dry_run, edit).await.map(drop)
+            change(global, file_override.sending(dry_run), edit).await.map(drop)
         }
-        ConfigCommand::Unset { key, dry_run } => {
-            change(global, dry_run, |now| without_value(now, &key)).await.map(drop)
+        ConfigCommand::Unset { key, dry_run, file_override } => {
+            change(global, file_override.sending(dry_run), |now| without_value(now, &key))
+                .await
+                .map(drop)
         }
         ConfigCommand::History => history(global).await,
-        ConfigCommand::Rollback { version } => {
+        ConfigCommand::Rollback { version, file_override } => {
             let old = find(global, version).await?;
             if hidden_values::has_any(&old.document) {
                 return Err(Failure::Refused(HIDDEN_VERSION.to_owned()).into());
             }
-            change(global, false, |_| to_toml(&old.document)).await.map(drop)
+            change(global, file_override.sending(false), |_| to_toml(&old.document)).await.map(drop)
         }
     }
 }
@@ -152,10 +205,10 @@ pub(super) async fn on_current(
 /// Applies the text that `edit` makes of the current document. Returns the version before.
 async fn change(
     global: &Global,
-    dry_run: bool,
+    sending: Sending,
     edit: impl Fn(&Document) -> Result<String>,
 ) -> Result<DocumentVersion> {
-    on_current(global, async |now| apply(global, now, &edit(&now.document)?, dry_run).await).await
+    on_current(global, async |now| apply(global, now, &edit(&now.document)?, sending).await).await
 }
 
 /// The newest versions older than `before`, oldest first. Older releases return all versions.
@@ -255,7 +308,7 @@ async fn history(global: &Global) -> Result<()> {
     Ok(())
 }
 
-async fn edit(global: &Global) -> Result<()> {
+async fn edit(global: &Global, sending: Sending) -> Result<()> {
     let now = current(global).await?;
     let path = std::env::temp_dir().join(format!("quorate-config-{}.toml", std::process::id()));
     let text = format!(
@@ -275,7 +328,7 @@ async fn edit(global: &Global) -> Result<()> {
         std::fs::remove_file(&path)?;
         bail!("Quorate changed nothing");
     }
-    match apply(global, &now, &edited, false).await {
+    match apply(global, &now, &edited, sending).await {
         Ok(()) => Ok(std::fs::remove_file(&path)?),
         Err(e) => Err(
             e.context(format!("Quorate did not apply your text, which is in {}", path.display()))
@@ -283,7 +336,8 @@ async fn edit(global: &Global) -> Result<()> {
     }
 }
 
-async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool) -> Result<()> {
+async fn apply(global: &Global, now: &DocumentVersion, text: &str, sending: Sending) -> Result<()> {
+    let Sending { dry_run, override_file } = sending;
     let mut document = text_file::document(text).context("cannot read the cluster document")?;
     document.gateway.keep_choices_of(&now.document.gateway, sets_consistency(text));
     let mut problems = hidden_values::restore(&mut document, &now.document);
@@ -318,7 +372,8 @@ async fn apply(global: &Global, now: &DocumentVersion, text: &str, dry_run: bool
     if document.defaults != now.document.defaults {
         given["defaults"] = json!(document.defaults);
     }
-    let request = DocumentRequest { expect_version: now.version, document: given, dry_run };
+    let request =
+        DocumentRequest { expect_version: now.version, document: given, dry_run, override_file };
     api_client::print::<SetDocument>(global, request, |accepted| {
         let notes: String = accepted.notes.iter().map(|note| format!("note: {note}\n")).collect();
         let result = match dry_run {
@@ -549,7 +604,9 @@ mod tests {
     #[tokio::test]
     async fn an_empty_document_is_rejected_before_any_node_is_asked() {
         let cli = <crate::cli::Cli as clap::Parser>::parse_from(["quorate", "--dir=/none", "ca"]);
-        let empty = ConfigCommand::Apply { file: "/dev/null".to_owned(), dry_run: false };
+        let file_override = Override { override_file: false };
+        let empty =
+            ConfigCommand::Apply { file: "/dev/null".to_owned(), dry_run: false, file_override };
         assert_eq!(config(&cli.global, empty).await.unwrap_err().to_string(), EMPTY);
     }
 

@@ -55,6 +55,7 @@ pub(crate) async fn dispatch(cli: Cli) -> anyhow::Result<()> {
         Command::Repair { dry_run, yes } => Box::pin(repair::repair(global, dry_run, yes)).await,
         Command::Standalone { yes } => operate::standalone(global, yes).await,
         Command::Recover(args) => Box::pin(recover::recover(global, args)).await,
+        Command::Maintenance { command } => super::maintenance::maintenance(global, command).await,
         Command::Config { command } => config::config(global, command).await,
         Command::Backfill(args) => backfill::backfill(global, args).await,
         Command::Upgrade { command } => Box::pin(upgrade::upgrade(global, command)).await,

@@ -26,6 +26,7 @@ mod help;
 mod lead;
 mod logs;
 mod long_work;
+mod maintenance;
 mod moment;
 mod new_node;
 pub mod operate;
@@ -91,6 +92,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "drain",
             "undrain",
             "restart",
+            "maintenance",
             "pause",
             "resume",
             "slots",
@@ -391,6 +393,11 @@ pub enum Command {
     },
     /// Start over from this node if a majority of the voters is permanently lost.
     Recover(RecoverArgs),
+    /// Continue the maintenance window's work after a failure.
+    Maintenance {
+        #[command(subcommand)]
+        command: maintenance::MaintenanceCommand,
+    },
     /// Show or change the cluster document.
     Config {
         #[command(subcommand)]

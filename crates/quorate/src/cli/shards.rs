@@ -197,7 +197,12 @@ async fn set_up<E: Endpoint<Request: Clone, Response = Readiness>>(
         let document = quorate_api::tier::spelled_out(&now.document);
         call::<SetDocument>(
             global,
-            DocumentRequest { expect_version: now.version, document, dry_run: false },
+            DocumentRequest {
+                expect_version: now.version,
+                document,
+                dry_run: false,
+                override_file: false,
+            },
         )
         .await?;
         tokio::time::sleep(NEWS_WAIT).await;

@@ -89,7 +89,12 @@ async fn edit(
             return Err(Failure::Refused(problems.join("\n")).into());
         }
         let document = quorate_api::tier::spelled_out(&document);
-        let request = DocumentRequest { expect_version: now.version, document, dry_run: false };
+        let request = DocumentRequest {
+            expect_version: now.version,
+            document,
+            dry_run: false,
+            override_file: false,
+        };
         api_client::print::<SetDocument>(global, request, |new| {
             format!("slot {name} is {done} (version {})", new.version)
         })

@@ -32,10 +32,14 @@ pub struct StartArgs {
     /// File with the secret that all peers share: at least 32 random characters.
     #[arg(long, env = "QUORATE_SECRET_FILE", value_name = "FILE")]
     secret_file: PathBuf,
-    /// File with the first cluster document. An existing cluster keeps its own, and --follow and
-    /// --from-archive take the source's.
+    /// File with the first cluster document. Without --keep-applied, an existing cluster keeps its
+    /// own, and --follow and --from-archive take the source's.
     #[arg(long, env = "QUORATE_DOCUMENT", value_name = "FILE")]
     document: Option<PathBuf>,
+    /// Follow the file of --document: apply each change once all running nodes have it, and refuse
+    /// `quorate config set`.
+    #[arg(long, env = "QUORATE_KEEP_APPLIED", value_parser = BoolishValueParser::new())]
+    keep_applied: bool,
     /// Let a new cluster keep PostgreSQL's small default settings, and schedule no backups. For
     /// tests, and for several nodes on one host.
     #[arg(long, env = "QUORATE_SMALL", value_parser = BoolishValueParser::new())]
@@ -85,6 +89,9 @@ pub struct StartArgs {
 
 /// `quorate start`.
 pub(crate) async fn start(global: &Global, args: StartArgs) -> Result<()> {
+    if args.keep_applied && args.document.is_none() {
+        return Err(Failure::Refused("--keep-applied needs --document FILE".to_owned()).into());
+    }
     // A chart or a unit may name these files for every cluster.
     let password_file = args.superuser_password_file.filter(|_| args.origin.follow.is_none());
     let origin = origin(global, args.origin);
@@ -92,7 +99,8 @@ pub(crate) async fn start(global: &Global, args: StartArgs) -> Result<()> {
         dir: global.dir().to_owned(),
         peers: args.peers,
         secret_file: args.secret_file,
-        document: args.document.filter(|_| origin.is_none()),
+        document: args.document.filter(|_| origin.is_none() || args.keep_applied),
+        keep_applied: args.keep_applied,
         small: args.small,
         superuser_password_file: password_file,
         name: args.name,

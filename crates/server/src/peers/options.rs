@@ -26,6 +26,8 @@ pub struct Options {
     pub secret_file: PathBuf,
     /// The file with the first cluster document.
     pub document: Option<PathBuf>,
+    /// Whether the cluster keeps following that file.
+    pub keep_applied: bool,
     /// Whether a new cluster gets no sizes and no schedule of backups.
     pub small: bool,
     /// The file with the superuser's first password.
@@ -108,6 +110,7 @@ impl Options {
             notify,
             routes,
             follow_routes,
+            maintenance: None,
         })
     }
 
@@ -174,13 +177,23 @@ fn read_document(path: &Path, new: Document) -> Result<Document> {
     }
     let problems: Vec<String> = document.validate().iter().map(ToString::to_string).collect();
     ensure!(problems.is_empty(), "{}", problems.join("; "));
-    // Running nodes test an archive before the cluster relies on it, and regions join by a token.
     ensure!(
-        document.archive.to.is_none() && document.regions.peers.is_empty(),
-        "a first cluster document can name no archive and no other region: add them once the \
+        document.regions.peers.is_empty(),
+        "a first cluster document can name no other region: use `quorate region join` once the \
          cluster runs"
     );
-    Ok(document)
+    Ok(without_archive(document))
+}
+
+/// Running nodes test an archive before the cluster relies on it, so they apply these settings later.
+fn without_archive(mut document: Document) -> Document {
+    if document.archive.to.is_some() {
+        document.tier = None;
+        document.archive = Default::default();
+        document.backup = Default::default();
+        document.targets = Default::default();
+    }
+    document
 }
 
 /// An image or a chart says `0.0.0.0` for all addresses, without knowing that a pod has only IPv6.

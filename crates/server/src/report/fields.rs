@@ -3,6 +3,7 @@
 
 use quorate_core::Lsn;
 use quorate_core::document::Document;
+use quorate_core::settings::{SETTINGS, Setting};
 use serde_json::{Value, json};
 
 use crate::config::ConfigFile;
@@ -31,27 +32,7 @@ const OF_STATUS: &[&str] = &[
     "version",
     "wait",
 ];
-/// Settings of the cluster document that choose among Quorate's words or nodes.
-const OF_DOCUMENT: &[&str] = &[
-    "action",
-    "chosen",
-    "consistency",
-    "drill",
-    "drop",
-    "follow",
-    "level",
-    "mode",
-    "on_lost_work",
-    "read_from",
-    "rewind_method",
-    "role",
-    "sync_nodes",
-    "synchronous_commit_floor",
-    "tier",
-    "timing",
-    "tls",
-];
-/// The same for `quorate.toml`.
+/// Settings of `quorate.toml` that choose among Quorate's words.
 const OF_CONFIGURATION: &[&str] = &["format", "least", "web_tls"];
 /// PostgreSQL's settings whose words stay.
 const OF_POSTGRESQL: &[&str] = &[
@@ -83,7 +64,8 @@ pub(super) fn of_document(mut document: Document) -> Value {
     // An application's setting may be a secret, even if it is a number.
     hidden_values::hide(&mut document);
     let (mut all, mut settings) = (json!(document), json!(document.postgresql));
-    keep(&mut all, "", &|key, text| is_listed(OF_DOCUMENT, key, text));
+    let words = Vec::from_iter(SETTINGS.iter().filter(|it| it.is_word).map(Setting::key));
+    keep(&mut all, "", &|key, text| is_listed(&words, key, text));
     keep(&mut settings, "", &|key, text| {
         let unit = text.trim_start_matches(|c: char| c.is_ascii_digit() || "-. ".contains(c));
         OF_POSTGRESQL.contains(&key) || UNITS_AND_SWITCHES.contains(&unit)

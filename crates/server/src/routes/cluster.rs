@@ -279,7 +279,7 @@ async fn order(
     }
 }
 
-async fn restart(api: Api, ask: RestartRequest) -> Reply<Restart> {
+pub(crate) async fn restart(api: Api, ask: RestartRequest) -> Reply<Restart> {
     let wait = wait(ask.wait_seconds)?;
     if let Some(reply) = forward::<Restart>(&api, ask.node, &ask).await {
         return reply;

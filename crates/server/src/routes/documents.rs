@@ -29,7 +29,7 @@ const CATCH_UP_WAIT: Duration = Duration::from_secs(1);
 
 /// The state with every change that was confirmed before, so that a command sees the one before it.
 /// Without a majority, the state as far as this node has it.
-pub(super) async fn current_state(api: &Api) -> Arc<ClusterState> {
+pub(crate) async fn current_state(api: &Api) -> Arc<ClusterState> {
     let consensus = &api.node.parts.consensus;
     if consensus.leader().borrow().is_some() {
         let _ = tokio::time::timeout(CATCH_UP_WAIT, consensus.read()).await;
@@ -71,47 +71,82 @@ fn read_document(mut given: Value) -> Result<Document, Problem> {
 }
 
 async fn set_document(api: Api, ask: DocumentRequest) -> Reply<SetDocument> {
-    let names_level = ask.document.pointer("/gateway/consistency").is_some();
-    let names_defaults = ask.document.get("defaults").is_some();
-    let mut document = read_document(ask.document)?;
     let state = current_state(&api).await;
-    if !names_defaults {
-        document.defaults = state.document().defaults.clone();
+    let mut next = Next::read(&api, &state, ask.document)?;
+    if let Some(file) = api.document_file.as_ref().filter(|file| file.is_kept && !ask.dry_run) {
+        let file = file.path.display();
+        if !ask.override_file {
+            return Err(refused(format!(
+                "the cluster follows the file {file}: make the change there, on every node. In an \
+                 emergency, use `quorate config set --override-file`"
+            )));
+        }
+        next.notes.push(format!(
+            "this overrides {file} until that file changes, or you run `quorate config reapply`"
+        ));
     }
-    document.gateway.keep_choices_of(&state.document().gateway, names_level);
-    if api.node.all_read(CHOICES_FORMAT) {
-        document.gateway.record_choices(&state.document().gateway, names_level);
-    }
-    let mut notes = forget_departed(&state, &mut document);
-    let stored = state.documents.iter().rev().map(|version| &version.document.gateway);
-    let mut problems = document.gateway.restore_secrets(stored);
-    problems.extend(hidden_values::restore(&mut document, &state.document()));
-    problems.extend(document.validate());
-    problems.extend(unknown_nodes(&state, &document));
-    if !problems.is_empty() {
-        let list: Vec<String> = problems.iter().map(ToString::to_string).collect();
-        return Err(refused(list.join("\n")));
-    }
-    let before = state.document();
-    notes.extend(settings_check::check(&api, &before, &document).await?);
-    notes.extend(new_roles(state.data_nodes(), &before, &document));
-    notes.extend(tier::overrides(&before, &document));
-    notes.extend(locked_out(&before.gateway.access, &document.gateway.access));
-    let known = before.gateway.weakened_promises();
-    notes.extend(document.gateway.weakened_promises().into_iter().filter(|it| !known.contains(it)));
+    next.check(&api, &state).await?;
     let expect_version = ask.expect_version;
-    let change = Change::SetDocument { expect_version, document: document.clone() };
-    // An older node knows neither the archive nor the request that tests it.
-    api.node.check_readers(&change).map_err(refused)?;
-    for subsystem in api.subsystems.iter() {
-        notes.extend(subsystem.check_document(&api, &before, &document).await?);
-    }
     if ask.dry_run {
         check_version(state.document_version(), expect_version)?;
     } else {
-        propose(&api, change).await?;
+        propose(&api, Change::SetDocument { expect_version, document: next.document }).await?;
     }
-    Ok(DocumentAccepted { version: expect_version + 1, notes })
+    Ok(DocumentAccepted { version: expect_version + 1, notes: next.notes })
+}
+
+/// The document that would follow the current one.
+pub(crate) struct Next {
+    pub document: Document,
+    /// For the operator.
+    pub notes: Vec<String>,
+}
+
+impl Next {
+    /// Completes a given document from the current one, and checks what needs no other process.
+    pub(crate) fn read(api: &Api, state: &ClusterState, given: Value) -> Result<Self, Problem> {
+        let names_level = given.pointer("/gateway/consistency").is_some();
+        let names_defaults = given.get("defaults").is_some();
+        let mut document = read_document(given)?;
+        if !names_defaults {
+            document.defaults = state.document().defaults.clone();
+        }
+        document.gateway.keep_choices_of(&state.document().gateway, names_level);
+        if api.node.all_read(CHOICES_FORMAT) {
+            document.gateway.record_choices(&state.document().gateway, names_level);
+        }
+        let notes = forget_departed(state, &mut document);
+        let stored = state.documents.iter().rev().map(|version| &version.document.gateway);
+        let mut problems = document.gateway.restore_secrets(stored);
+        problems.extend(hidden_values::restore(&mut document, &state.document()));
+        problems.extend(document.validate());
+        problems.extend(unknown_nodes(state, &document));
+        if !problems.is_empty() {
+            let list: Vec<String> = problems.iter().map(ToString::to_string).collect();
+            return Err(refused(list.join("\n")));
+        }
+        Ok(Self { document, notes })
+    }
+
+    /// Lets PostgreSQL, the other nodes and the subsystems check it.
+    pub(crate) async fn check(&mut self, api: &Api, state: &ClusterState) -> Result<(), Problem> {
+        let Self { document, notes } = self;
+        let before = state.document();
+        notes.extend(settings_check::check(api, &before, document).await?);
+        notes.extend(new_roles(state.data_nodes(), &before, document));
+        notes.extend(tier::overrides(&before, document));
+        notes.extend(locked_out(&before.gateway.access, &document.gateway.access));
+        let known = before.gateway.weakened_promises();
+        let weakened = document.gateway.weakened_promises().into_iter();
+        notes.extend(weakened.filter(|it| !known.contains(it)));
+        // An older node knows neither the archive nor the request that tests it.
+        let change = Change::SetDocument { expect_version: 0, document: document.clone() };
+        api.node.check_readers(&change).map_err(refused)?;
+        for subsystem in api.subsystems.iter() {
+            notes.extend(subsystem.check_document(api, &before, document).await?);
+        }
+        Ok(())
+    }
 }
 
 /// Removes the entries of nodes that have left the cluster, which older versions and saved files

@@ -364,6 +364,7 @@ impl World {
             backups: Default::default(),
             damage: Default::default(),
             drain: Default::default(),
+            nested_sessions: Default::default(),
             document: state.document_version(),
             coordinating: agent.leads().then(|| agent.coordinator_reason.clone()),
         };

@@ -144,7 +144,7 @@ async fn offer(
         places: state.places(),
         system_id,
         version: server.version,
-        document: state.document().without_name(),
+        document: state.document().for_follower(),
         platform,
     })))
 }

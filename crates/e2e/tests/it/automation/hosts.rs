@@ -417,7 +417,7 @@ impl Hosts {
         Ipv4Addr::new(a, b, c, place)
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 

@@ -243,7 +243,7 @@ impl<'a> Splice<'a> {
         if worker.is_draining() && (!self.client.stash.is_empty() || self.last.is_past(worker)) {
             return Err(Stop::Ended(Box::new(last_word(worker, handle))));
         }
-        Ok(worker.is_draining() || worker.holds_pinned() || self.last.yields(worker))
+        Ok(worker.is_draining() || worker.holds_pinned() || self.last.yields(worker, handle))
     }
 
     /// The error for a client whose server connection has ended, unless it has got PostgreSQL's own.

@@ -63,6 +63,9 @@ pub struct DrainStatus {
     pub restarts: bool,
     /// As the writer: it waits for a moment without long transactions.
     pub seeks_quiet: bool,
+    /// As the writer: only the sessions that its own server has opened may begin transactions.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub serves_only_nested: bool,
     /// Its gateway knows that the writer takes no new transactions.
     pub holds_clients: bool,
     /// As a standby: the transactions on its PostgreSQL.

@@ -369,7 +369,7 @@ pub struct NodeStatus {
     #[serde(default, skip_serializing_if = "DrainStatus::is_default")]
     pub drain: DrainStatus,
     /// As the writer, before planned work: the client ports of the sessions that its PostgreSQL has
-    /// opened. While there are any, gateways hold all other clients.
+    /// opened. Other transactions may need those in order to end, so gateways hold them last.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub nested_sessions: BTreeSet<u16>,
     /// Version of the cluster document that is in effect on its server.

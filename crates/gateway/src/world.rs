@@ -43,9 +43,10 @@ pub struct View {
     pub draining: Option<&'static str>,
     /// The writer waits for a moment without long transactions.
     pub seeks_quiet: bool,
-    /// The client ports of sessions that the writer's own server has opened. While there are any, no
-    /// other client begins a transaction.
+    /// Meanwhile: the client ports of sessions that the writer's own server has opened.
     pub nested_sessions: BTreeSet<u16>,
+    /// No other client may begin a transaction.
+    pub serves_only_nested: bool,
     /// The cluster does not lead, so all sessions are read-only: where writes belong, as a hint.
     pub follows: Option<Arc<str>>,
     /// Standbys that serve reads.

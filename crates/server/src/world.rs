@@ -22,6 +22,7 @@ use quorate_core::authority::{Authority, Phase};
 use quorate_core::contract::Action;
 use quorate_core::coordinator::Peer;
 use quorate_core::document::Document;
+use quorate_core::drain::DrainStatus;
 use quorate_core::lag::Ends;
 use quorate_core::status::Lag;
 use quorate_core::write_stop::WriteStop;
@@ -146,22 +147,16 @@ impl Cluster {
         });
     }
 
-    fn writer_seeks_quiet(&self) -> bool {
-        let parts = &self.node.parts;
+    /// The writer's part in planned work, and the sessions that its server has opened.
+    fn writers_drain(&self) -> (DrainStatus, BTreeSet<u16>) {
+        let Node { parts, draining, .. } = &*self.node;
         match parts.consensus.state().authority.writer {
-            Some(writer) if writer == parts.me => self.node.draining.status().seeks_quiet,
+            Some(writer) if writer == parts.me => (draining.status(), draining.nested_sessions()),
             writer => writer
                 .and_then(|it| parts.health.status_of(it))
-                .is_some_and(|it| it.drain.seeks_quiet),
+                .map(|it| (it.drain, it.nested_sessions))
+                .unwrap_or_default(),
         }
-    }
-
-    fn nested_sessions(&self, writer: Writer) -> BTreeSet<u16> {
-        if writer.here {
-            return self.node.draining.nested_sessions();
-        }
-        let status = self.node.parts.health.status_of(writer.node);
-        status.map(|status| status.nested_sessions).unwrap_or_default()
     }
 
     /// The message with which the gateway sends its clients away, if it does.
@@ -197,6 +192,7 @@ impl Cluster {
         let distance = |node| self.distance(&state, node);
         let peers = self.node.parts.health.peers();
         let awaits_writer = writer.is_none() && cut_off.is_none() && follows.is_none();
+        let (drain, nested_sessions) = self.writers_drain();
         View {
             next_writer: next_writer(authority)
                 .filter(|node| awaits_writer && *node != self.node.parts.me),
@@ -211,8 +207,9 @@ impl Cluster {
             because,
             cut_off: cut_off.map(Into::into),
             draining: self.draining(&state),
-            seeks_quiet: self.writer_seeks_quiet(),
-            nested_sessions: writer.map(|it| self.nested_sessions(it)).unwrap_or_default(),
+            seeks_quiet: drain.seeks_quiet,
+            nested_sessions,
+            serves_only_nested: drain.serves_only_nested,
             follows,
             replicas: self.replicas(&state, &document, &peers),
             silent: silent_nodes::silent(&peers),

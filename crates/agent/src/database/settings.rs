@@ -285,6 +285,11 @@ impl Config {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether the server runs with any of those.
+    pub fn keeps_higher(&self) -> bool {
+        !self.kept().is_empty()
+    }
+
     /// Remembers the settings with which the server is about to start.
     pub(super) fn note_start(&self, settings: Settings) {
         *self.started_with.lock().unwrap_or_else(PoisonError::into_inner) = Some(settings);

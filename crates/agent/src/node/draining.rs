@@ -24,7 +24,7 @@ impl Draining {
         self.status.subscribe()
     }
 
-    /// The client ports of the only sessions that may begin a transaction. Empty: all may.
+    /// The client ports of the sessions that the local server has opened, as far as planned work knows.
     pub fn nested_sessions(&self) -> BTreeSet<u16> {
         self.nested_sessions.borrow().clone()
     }

@@ -270,6 +270,7 @@ async fn promote(
     let settings = database.config.settings(&state, node.parts.me, Part::Writer);
     // A lower setting needs a restart, which would prolong a failover.
     let anew = match from.filter(|_| state.authority.planned) {
+        Some(from) if database.config.keeps_higher() => Some(from),
         Some(from) if database.config.lowers(&settings).await.unwrap_or(false) => Some(from),
         Some(_) | None => None,
     };

@@ -108,7 +108,10 @@ pub async fn hold_when_quiet<E>(
     };
     let patience = Patience::new(node);
     report(node, |status| status.seeks_quiet = true);
-    let _seeking = Undo(node, |node| report(node, |status| status.seeks_quiet = false));
+    let _seeking = Undo(node, |node| {
+        node.draining.nested_sessions.send_replace(BTreeSet::new());
+        report(node, |status| status.seeks_quiet = false);
+    });
     // The next writer needs the other half of the time for which gateways hold clients.
     let hold_max =
         Duration::from_millis(node.parts.consensus.state().document().gateway.hold_ms / 2);
@@ -122,6 +125,7 @@ pub async fn hold_when_quiet<E>(
             || successor_reads(node) == StandbyReads::Long
             || clock::now() < next_hold
         {
+            report_nested(node, &long).await;
             patience.wait_for(&long).await;
             continue;
         }
@@ -145,43 +149,50 @@ async fn calm_with_nested_sessions<E>(
     node: &Node,
     hold: impl Fn(bool) -> Result<Moment, E>,
 ) -> Result<(), E> {
-    let _all_alike = Undo(node, |node| report_nested(node, BTreeSet::new()));
-    let mut ports = BTreeSet::new();
+    let _all_alike = Undo(node, |node| report(node, |status| status.serves_only_nested = false));
+    let any_nested = async || {
+        sleep(LOOK).await;
+        while !report_nested(node, &busy(node).await.unwrap_or_default()).await {
+            sleep(LOOK).await;
+        }
+    };
     loop {
-        let first_port = async {
-            while ports.is_empty() {
-                sleep(LOOK).await;
-                ports = ports_of(&busy(node).await.unwrap_or_default()).await;
-            }
-        };
         tokio::select! {
             () = calm(node, Duration::MAX) => return Ok(()),
-            () = first_port => {}
+            () = any_nested() => {}
         }
-        report_nested(node, ports.clone());
+        report(node, |status| status.serves_only_nested = true);
         hold(false)?;
-        while let Some(sessions) = busy(node).await.filter(|sessions| !sessions.is_empty()) {
-            ports.extend(ports_of(&sessions).await);
-            report_nested(node, ports.clone());
+        let mut quiet = 0;
+        while quiet < CALM_LOOKS {
+            let sessions = busy(node).await.unwrap_or_default();
+            quiet = if sessions.is_empty() { quiet + 1 } else { 0 };
+            report_nested(node, &sessions).await;
             sleep(NESTED_POLL).await;
         }
         hold(true)?;
-        ports.clear();
     }
 }
 
-async fn ports_of(sessions: &[BusySession]) -> BTreeSet<u16> {
+/// Reports the sessions that these have opened, besides the known ones. Returns whether there are any.
+async fn report_nested(node: &Node, sessions: &[BusySession]) -> bool {
+    if sessions.is_empty() {
+        return false;
+    }
     let pids: Vec<i32> = sessions.iter().map(|session| session.pid).collect();
     let ports = tokio::task::spawn_blocking(move || quorate_postgres::outgoing_ports(&pids));
-    ports.await.unwrap_or_default()
-}
-
-fn report_nested(node: &Node, ports: BTreeSet<u16>) {
-    let ports: BTreeSet<u16> = ports.into_iter().take(NESTED_SESSIONS_MAX).collect();
-    if node.draining.nested_sessions.send_replace(ports.clone()) != ports {
+    let ports = ports.await.unwrap_or_default();
+    let has_grown = node.draining.nested_sessions.send_if_modified(|known| {
+        let before = known.len();
+        known.extend(ports.iter().take(NESTED_SESSIONS_MAX.saturating_sub(before)));
+        known.len() > before
+    });
+    if has_grown {
+        // The gateway's view and the heartbeats follow that status.
         node.draining.status.send_modify(|_| {});
         node.wake.notify_one();
     }
+    !ports.is_empty()
 }
 
 /// Waits until the gateways hold their clients, and no transaction below this age runs. Several

@@ -6,13 +6,18 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use quorate_e2e::workload::Options;
-use quorate_e2e::{Cluster, Scenario, Workload, check, limits, needs};
+use quorate_e2e::{Cluster, Scenario, Workload, check, limits, local, needs};
 
-use crate::common::{ask, findings, flows, patient, wait_finding};
+use crate::common::{ask, findings, flows, wait_finding};
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 /// Enough for the turns of three nodes.
-const ROUND: Duration = Duration::from_secs(240);
+const ROUND: Duration = Duration::from_secs(150);
+
+/// A workload that waits while the gateways hold it.
+fn held() -> Options {
+    Options { connect_limit: limits::RECOVER, statement_limit: limits::RECOVER, ..Options::default() }
+}
 
 /// Sets a window of three hours, which begins this many hours after the last full hour.
 fn set_window(cluster: &Cluster, hours: u64) -> Result<()> {
@@ -51,7 +56,8 @@ fn a_window_restarts_three_nodes_under_load_and_then_drills() -> Result<()> {
         Scenario::new("a pending restart waits for the window, and the writer goes last");
     let cluster = Cluster::of(3).start()?;
     let writer = cluster.wait_writer()?;
-    let load = cluster.workload(Options { clients: 3, ..patient() }, &NODES);
+    let load = cluster.workload(Options { clients: 3, ..held() }, &NODES);
+    let term = cluster.term();
     set_window(&cluster, 12)?;
     // A standby can lower this one only after the writer has.
     cluster.command("n1", &["config", "set", "postgresql.max_connections", "90"])?;
@@ -69,10 +75,11 @@ fn a_window_restarts_three_nodes_under_load_and_then_drills() -> Result<()> {
         let is_left = |finding: &String| left.iter().any(|id| finding.starts_with(id));
         (!findings(&cluster, "n1").iter().any(is_left)).then_some(())
     })?;
+    ensure!(cluster.term() == term + 1, "the writer has changed more than once");
     for node in NODES {
         let shown =
             "SELECT current_setting('shared_buffers') || current_setting('max_connections')";
-        ensure!(cluster.by_itself(node, shown)? == "40MB90", "{node} has the former settings");
+        ensure!(local::one(&cluster.node(node)?.socket_dir(), shown)? == "40MB90", "{node} has the former settings");
     }
     scenario.step(format!("the turns: {:?}", turns(&cluster, "maintenance-ended")));
     cluster.command("n1", &["config", "set", "maintenance.switchover_drill", "true"])?;
@@ -106,7 +113,7 @@ fn hosts_reboot_in_turn_and_one_that_does_not_return_stops_the_round() -> Result
     cluster.wait_ended(&second)?;
 
     scenario.step(format!("{second} does not return"));
-    let load = cluster.workload(patient(), &[&first]);
+    let load = cluster.workload(held(), &[&first]);
     wait_turns(&cluster, "maintenance-stopped", 1)?;
     let stopped = wait_finding(&cluster, &writer, "maintenance-stopped")?;
     ensure!(stopped.contains(&format!("{second} has not returned")), "{stopped}");
@@ -145,12 +152,12 @@ fn a_window_starts_a_newly_installed_minor_version() -> Result<()> {
     std::fs::set_permissions(&programs, std::fs::Permissions::from_mode(0o755))?;
     install(&needs::path("pg-minors", "QUORATE_E2E_POSTGRES_UNPATCHED")?, programs.path())?;
     let cluster = Cluster::of(1).postgres_bin("n1", programs.path()).start()?;
-    let load = cluster.workload(patient(), &["n1"]);
-    let before = cluster.by_itself("n1", "SHOW server_version")?;
+    let load = cluster.workload(held(), &["n1"]);
+    let before = local::one(&cluster.node("n1")?.socket_dir(), "SHOW server_version")?;
     install(&needs::path("pg-minors", "QUORATE_E2E_POSTGRES_PATCHED")?, programs.path())?;
     set_window(&cluster, 0)?;
     wait_turns(&cluster, "maintenance-ended", 1)?;
-    ensure!(cluster.by_itself("n1", "SHOW server_version")? != before);
+    ensure!(local::one(&cluster.node("n1")?.socket_dir(), "SHOW server_version")? != before);
     check_no_failure(&cluster, load)?;
     ensure!(turns(&cluster, "maintenance-began").len() == 1, "the node restarts again");
     Ok(())

@@ -37,9 +37,12 @@ impl LastTransaction {
             return false;
         }
         let view = worker.view();
-        if !view.nested_sessions.is_empty() {
-            return client.address != SOCKET
-                && !view.nested_sessions.contains(&client.address.port());
+        if view.nested_sessions.contains(&client.address.port()) {
+            return false;
+        }
+        // A client on a Unix socket may be such a session, too.
+        if view.serves_only_nested {
+            return client.address != SOCKET;
         }
         u128::from(self.took) >= LONG_TRANSACTION.as_micros()
             && worker.micros() < self.ended + 1000 * view.wanted.hold_ms

@@ -472,7 +472,7 @@ impl Worker {
             }
             self.no_writer.set(view.writer.is_none().then(|| self.coarse()));
         }
-        let plans = |view: &View| (view.draining, view.seeks_quiet, view.nested_sessions.len());
+        let plans = |view: &View| (view.draining, view.seeks_quiet, view.serves_only_nested);
         if before.writer != view.writer || view.writer.is_none() || plans(&before) != plans(&view) {
             self.wake(|client| client.pin.get().is_some());
         }

@@ -153,8 +153,11 @@ FROM (SELECT max(wait_event) FILTER (WHERE backend_type = 'startup') AS startup_
   (SELECT pg_current_snapshot() AS snapshot OFFSET 0) AS now";
 
 /// This formats every parameter, which costs more than the whole probe.
+/// A server that has promoted itself at its start has other values of two settings, which only
+/// recovery uses.
 const PENDING_RESTART: &str = "\
-SELECT pg_conf_load_time(), string_agg(name, ',') FROM pg_show_all_settings() WHERE pending_restart";
+SELECT pg_conf_load_time(), string_agg(name, ',') FROM pg_show_all_settings()
+WHERE pending_restart AND (source <> 'command line' OR name NOT IN ('hot_standby', 'recovery_target_timeline'))";
 
 /// Finds the session that holds the lock for which replay waits, the oldest first. Replay takes
 /// only exclusive locks, so every other lock on the same object blocks it. `pg_blocking_pids` does

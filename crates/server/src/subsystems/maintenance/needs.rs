@@ -127,10 +127,12 @@ fn restart_purpose(
     let running = own.version.split_whitespace().next();
     // A standby can lower a setting such as `max_connections` only after the writer has.
     let may_lower = writer.is_some_and(|writer| writer.pending_restart.is_empty());
+    let mut pending = own.pending_restart.clone();
+    pending.retain(|name| !own.in_recovery || !own.kept.contains(name));
     if let Some(installed) = installed.filter(|it| it.split_whitespace().next() != running) {
         Some(format!("to run PostgreSQL {installed}"))
-    } else if !own.pending_restart.is_empty() {
-        Some(format!("to apply {}", own.pending_restart.join(", ")))
+    } else if !pending.is_empty() {
+        Some(format!("to apply {}", pending.join(", ")))
     } else {
         (may_lower && !own.kept.is_empty()).then(|| format!("to lower {}", own.kept.join(", ")))
     }

@@ -19,6 +19,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use crate::database::{Database, Part};
 use crate::shared::background::Background;
+use crate::shared::distant_copy::DistantCopy;
 use crate::shared::health::Health;
 use crate::shared::promise::PromiseFile;
 
@@ -91,6 +92,7 @@ pub struct Node {
     pub draining: Draining,
     /// The outcomes of its background tasks.
     pub background: Arc<Background>,
+    pub(crate) distant_copy: DistantCopy,
     slowness: Mutex<Slowness>,
     coordinator: Mutex<Because>,
 }
@@ -108,6 +110,7 @@ impl Node {
             wake: Notify::new(),
             orders,
             draining: Draining::default(),
+            distant_copy: DistantCopy::default(),
             slowness: Mutex::default(),
             coordinator: Mutex::default(),
         };

@@ -3,6 +3,7 @@
 pub mod background;
 pub(crate) mod causes;
 pub mod disk_mark;
+pub(crate) mod distant_copy;
 pub mod durable_file;
 pub mod health;
 pub mod idle;

@@ -171,6 +171,10 @@ pub struct RegionResolved {
     pub id: i64,
 }
 
+/// The way through a collision in a unique key that leaves no orphan.
+pub const KEEP_BOTH: &str = "UPDATE the visible row that has the same unique value, and give it another \
+    value. The parked row then becomes visible in all regions, with the rows that refer to it";
+
 /// The parked rows to list.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

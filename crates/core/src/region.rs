@@ -1,6 +1,7 @@
 //! `[regions]` in the cluster document: this cluster as one of the regions that all write.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU16;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -25,6 +26,9 @@ const NAME_FORM: &str = "use 1 to 31 lower-case letters, digits or '-', starting
 /// The setting that makes PostgreSQL record commit timestamps, which are the versions of rows.
 pub const COMMIT_TIMESTAMPS: &str = "track_commit_timestamp";
 
+/// A new region's `keep_conflicts_days`.
+pub const KEEP_CONFLICTS_DAYS: Option<NonZeroU16> = NonZeroU16::new(90);
+
 /// This cluster's part among regions.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
@@ -41,6 +45,9 @@ pub struct RegionsSpec {
     /// `host:port` of a peer's gateways, if this region cannot reach their advertised addresses.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub addresses: BTreeMap<String, Vec<String>>,
+    /// Days after which Quorate deletes a decided conflict. A new region gets 90. Unset: never.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_conflicts_days: Option<NonZeroU16>,
     /// The tables to exchange, by `schema.table`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub tables: BTreeMap<String, TableRule>,

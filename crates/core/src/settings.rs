@@ -95,6 +95,7 @@ pub const SETTINGS: &[Setting] = &[
     shared("postgresql.wal_retrieve_retry_interval", 19),
     shared("postgresql.wal_sender_timeout", 19),
     own("regions", 3),
+    own("regions.keep_conflicts_days", DECLARED_FORMAT),
     own("replay_budget_ms", 18),
     own("rewind_method", 23).word(),
     own("roles", DECLARED_FORMAT),

@@ -4,7 +4,7 @@
 //! with the round trips and flushes that they report. Only a lease cannot grow, and PostgreSQL has
 //! timeouts of its own. Beyond those, a node has an [`Obstacle`].
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::time::Duration;
 
@@ -76,6 +76,33 @@ impl Slowness {
     /// What it adds to a failover.
     pub fn failover(self) -> Duration {
         self.round_trip * FAILOVER_ROUND_TRIPS + self.flush * FAILOVER_FLUSHES
+    }
+}
+
+/// The round trips between the nodes. Every node has the same figures, from the heartbeats.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RoundTrips(BTreeMap<(NodeId, NodeId), Duration>);
+
+impl RoundTrips {
+    /// As the nodes have last reported them.
+    pub fn of(view: &ClusterView<'_>) -> Self {
+        let mut all = Self::default();
+        for a in view.state.nodes.keys() {
+            for b in view.state.nodes.keys().filter(|b| *b > a) {
+                all.set(*a, *b, round_trip(view, *a, *b));
+            }
+        }
+        all
+    }
+
+    /// Records the round trip between two nodes.
+    pub fn set(&mut self, a: NodeId, b: NodeId, time: Duration) {
+        self.0.insert((a.min(b), a.max(b)), time.min(STEP_MAX));
+    }
+
+    /// Zero if unknown, and from a node to itself.
+    pub fn between(&self, a: NodeId, b: NodeId) -> Duration {
+        self.0.get(&(a.min(b), a.max(b))).copied().unwrap_or_default()
     }
 }
 

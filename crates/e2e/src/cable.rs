@@ -30,6 +30,8 @@ use crate::limits::{CABLE_CHUNK, CABLE_KEEPALIVE};
 use crate::runtime::runtime;
 
 mod in_flight;
+mod narrows;
+pub mod storm;
 
 use in_flight::InFlight;
 
@@ -91,6 +93,10 @@ struct Shared {
     policy: watch::Sender<Policy>,
     round_trip_us: AtomicU64,
     carried: AtomicU64,
+    narrows: narrows::Narrows,
+    /// Each change resets all connections.
+    resets: watch::Sender<()>,
+    dialogue_max: AtomicU64,
 }
 
 impl Shared {
@@ -145,8 +151,15 @@ impl Cable {
         let addr = listener.local_addr()?;
         let (policy, _) =
             watch::channel(Policy { mode: Mode::UP, affected: Affected::All, rest: Mode::UP });
-        let shared =
-            Arc::new(Shared { target, policy, round_trip_us: 0.into(), carried: 0.into() });
+        let shared = Arc::new(Shared {
+            target,
+            policy,
+            round_trip_us: 0.into(),
+            carried: 0.into(),
+            narrows: narrows::Narrows::default(),
+            resets: watch::Sender::new(()),
+            dialogue_max: 0.into(),
+        });
         let task = runtime().spawn(accept(listener, Arc::clone(&shared)));
         Ok(Self { addr, shared, task })
     }
@@ -179,6 +192,11 @@ impl Cable {
     /// The bytes that have passed in both directions, without the headers of TCP and IP.
     pub fn carried(&self) -> u64 {
         self.shared.carried.load(Ordering::Relaxed)
+    }
+
+    /// The most round trips in series that any one connection has made so far.
+    pub fn longest_dialogue(&self) -> u64 {
+        self.shared.dialogue_max.load(Ordering::Relaxed)
     }
 
     /// The present mode.
@@ -225,12 +243,19 @@ async fn carry(mut client: TcpStream, shared: &Shared) {
     let _ = client.set_nodelay(true);
     let _ = server.set_nodelay(true);
     let _ = keep_alive(&client);
+    let (mut resets, turns) = (shared.resets.subscribe(), &AtomicU64::new(0));
     let ended = {
         let (from_client, to_client) = client.split();
         let (from_server, to_server) = server.split();
-        let there = Pump { shared, kind: &kind, way: Way::There, policy: policy.clone() };
-        let back = Pump { shared, kind: &kind, way: Way::Back, policy };
-        tokio::try_join!(there.run(from_client, to_server), back.run(from_server, to_client))
+        let there = Pump { shared, kind: &kind, turns, way: Way::There, policy: policy.clone() };
+        let back = Pump { shared, kind: &kind, turns, way: Way::Back, policy };
+        let both = async {
+            tokio::try_join!(there.run(from_client, to_server), back.run(from_server, to_client))
+        };
+        tokio::select! {
+            ended = both => ended,
+            _ = resets.changed() => Err(std::io::ErrorKind::ConnectionReset.into()),
+        }
     };
     if ended.is_err() {
         reset(&client);
@@ -289,6 +314,8 @@ fn reset(stream: &TcpStream) {
 struct Pump<'a> {
     shared: &'a Shared,
     kind: &'a Kind,
+    /// How often the connection's bytes have changed their direction.
+    turns: &'a AtomicU64,
     way: Way,
     policy: watch::Receiver<Policy>,
 }
@@ -308,8 +335,15 @@ impl Pump<'_> {
             if bytes.is_empty() {
                 return to.shutdown().await;
             }
-            shared.carried.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-            to.write_all(&bytes).await?;
+            if self.turns.load(Ordering::Relaxed) % 2 == self.way as u64 {
+                let turns = self.turns.fetch_add(1, Ordering::Relaxed) + 1;
+                shared.dialogue_max.fetch_max(turns / 2, Ordering::Relaxed);
+            }
+            for piece in bytes.chunks(CABLE_CHUNK) {
+                shared.narrows.pass(self.way as usize, piece.len()).await;
+                shared.carried.fetch_add(piece.len() as u64, Ordering::Relaxed);
+                to.write_all(piece).await?;
+            }
         }
     }
 

@@ -137,6 +137,11 @@ impl Regions {
         }
     }
 
+    /// All cables between the regions.
+    pub fn cables(&self) -> impl Iterator<Item = &Cable> {
+        self.cables.values().flatten()
+    }
+
     /// Repairs all cables.
     pub fn heal(&self) {
         self.cables.values().flatten().for_each(|cable| cable.set(Mode::UP));

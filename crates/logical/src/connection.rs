@@ -11,13 +11,14 @@ use quorate_wire::backend::{DATA_ROW, ERROR, Fields, READY};
 use quorate_wire::frame::{self, Message};
 use quorate_wire::replication;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::limits::{ANSWER_WAIT, READ_BYTES};
 use crate::{Error, Pipeline, Statement};
 
 /// The protocol's message that reports a setting.
 pub(crate) const PARAMETER_STATUS: u8 = b'S';
+const BIND: u8 = b'B';
 const COMMAND_COMPLETE: u8 = b'C';
 
 /// The values of a row, as PostgreSQL prints them.
@@ -27,7 +28,6 @@ pub type Row = Vec<Option<String>>;
 pub struct Connection {
     io: Box<dyn Io>,
     inbox: Inbox,
-    answer_wait: Option<Duration>,
     /// The prepared statements, by their SQL.
     statements: HashMap<String, Statement>,
     deferred: Pipeline,
@@ -40,6 +40,9 @@ struct Inbox {
     major: Option<u32>,
     /// The statements of the last request that have ended without an error.
     completed: usize,
+    /// The longest silence within an answer. On a narrow line, the whole answer may take any time.
+    answer_wait: Option<Duration>,
+    heard: Instant,
 }
 
 impl Connection {
@@ -56,8 +59,13 @@ impl Connection {
     pub(crate) fn over(LoggedIn { io, unread }: LoggedIn, answer_wait: Option<Duration>) -> Self {
         Self {
             io,
-            inbox: Inbox { buf: unread, major: None, completed: 0 },
-            answer_wait,
+            inbox: Inbox {
+                buf: unread,
+                major: None,
+                completed: 0,
+                answer_wait,
+                heard: Instant::now(),
+            },
             statements: HashMap::new(),
             deferred: Pipeline::default(),
         }
@@ -125,6 +133,21 @@ impl Connection {
         self.send(out).await
     }
 
+    /// Like [`Self::scan`], with the values in PostgreSQL's binary format.
+    ///
+    /// # Errors
+    /// Any [`Error`].
+    pub async fn scan_binary(&mut self, sql: &str) -> Result<(), Error> {
+        self.flush().await?;
+        let mut out = BytesMut::new();
+        frontend::parse("", sql, [], &mut out)?;
+        // The unnamed portal and statement, no formats, no parameters, and one format of results.
+        frame::put(&mut out, BIND, |body| body.extend([0, 0, 0, 0, 0, 0, 0, 1, 0, 1]));
+        frontend::execute("", 0, &mut out)?;
+        frontend::sync(&mut out);
+        self.send(out).await
+    }
+
     /// The next row for [`crate::pgoutput::query_row`], without a time limit. `None` after the last.
     ///
     /// # Errors
@@ -176,9 +199,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits this long for each answer from now on.
+    /// Bears a silence of this length in each answer from now on.
     pub fn wait_for_answers(&mut self, wait: Duration) {
-        self.answer_wait = Some(wait);
+        self.inbox.answer_wait = Some(wait);
     }
 
     /// The number of statements that the last request has completed.
@@ -190,37 +213,42 @@ impl Connection {
     /// server that cannot send its answers stops reading.
     pub(crate) async fn ask(&mut self, out: BytesMut, last: u8) -> Result<Vec<Row>, Error> {
         let (mut reader, mut writer) = tokio::io::split(&mut self.io);
-        let both = async {
-            let sent = write(&mut writer, &out);
-            let answer = self.inbox.answer(&mut reader, last);
-            // The server's error explains more than a broken pipe.
-            let (sent, answer) = tokio::join!(sent, answer);
-            answer.and_then(|rows| sent.map(|()| rows))
-        };
-        match self.answer_wait {
-            Some(wait) => timeout(wait, both).await.map_err(|_| Error::Silent(wait))?,
-            None => both.await,
-        }
+        let wait = self.inbox.answer_wait;
+        let sent = within(wait, write(&mut writer, &out));
+        let answer = self.inbox.answer(&mut reader, last);
+        // The server's error explains more than a broken pipe.
+        let (sent, answer) = tokio::join!(sent, answer);
+        answer.and_then(|rows| sent.map(|()| rows))
     }
 
     pub(crate) async fn send(&mut self, out: BytesMut) -> Result<(), Error> {
-        let sent = timeout(ANSWER_WAIT, write(&mut self.io, &out)).await;
-        sent.map_err(|_| Error::Silent(ANSWER_WAIT))?
+        within(Some(ANSWER_WAIT), write(&mut self.io, &out)).await
     }
 
     /// The next message, within the time for an answer.
     pub(crate) async fn timely_message(&mut self) -> Result<Message, Error> {
-        // Most messages have arrived already, and need no timer.
-        if let Some(message) = self.inbox.received()? {
-            return Ok(message);
-        }
-        let wait = self.answer_wait.unwrap_or(ANSWER_WAIT);
-        timeout(wait, self.message()).await.map_err(|_| Error::Silent(wait))?
+        let wait = self.inbox.answer_wait.unwrap_or(ANSWER_WAIT);
+        self.inbox.message(&mut self.io, Some(wait)).await
     }
 
     /// The next message. A cancelled call loses nothing.
     pub(crate) async fn message(&mut self) -> Result<Message, Error> {
-        self.inbox.message(&mut self.io).await
+        self.inbox.message(&mut self.io, None).await
+    }
+
+    /// When bytes last arrived.
+    pub(crate) fn heard(&self) -> Instant {
+        self.inbox.heard
+    }
+}
+
+async fn within<T>(
+    wait: Option<Duration>,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T, Error> {
+    match wait {
+        Some(wait) => timeout(wait, work).await.map_err(|_| Error::Silent(wait))?,
+        None => work.await,
     }
 }
 
@@ -239,10 +267,14 @@ impl Inbox {
         let mut rows = Vec::new();
         self.completed = 0;
         loop {
-            let Message { tag, body } = match self.message(io).await {
+            let Message { tag, body } = match self.message(io, self.answer_wait).await {
                 Err(error @ Error::Server { .. }) => {
                     // After a fatal error, the server closes the connection instead.
-                    while self.message(io).await.is_ok_and(|message| message.tag != READY) {}
+                    while self
+                        .message(io, self.answer_wait)
+                        .await
+                        .is_ok_and(|message| message.tag != READY)
+                    {}
                     return Err(error);
                 }
                 other => other?,
@@ -259,15 +291,20 @@ impl Inbox {
         }
     }
 
-    async fn message(&mut self, io: &mut (impl AsyncRead + Unpin)) -> Result<Message, Error> {
+    async fn message(
+        &mut self,
+        io: &mut (impl AsyncRead + Unpin),
+        silence: Option<Duration>,
+    ) -> Result<Message, Error> {
         loop {
             if let Some(message) = self.received()? {
                 return Ok(message);
             }
             self.buf.reserve(READ_BYTES);
-            if io.read_buf(&mut self.buf).await? == 0 {
+            if within(silence, async { Ok(io.read_buf(&mut self.buf).await?) }).await? == 0 {
                 return Err(Error::Closed);
             }
+            self.heard = Instant::now();
         }
     }
 

@@ -9,12 +9,12 @@ use quorate_wire::replication::put_query;
 use crate::limits::COPY_BYTES;
 use crate::{Connection, Error};
 
-/// The connection that has failed. Neither one stays usable.
+/// The connection that has failed.
 #[derive(Debug)]
 pub enum CopyError {
-    /// The one with the cursor.
+    /// The one with the cursor. `COPY` has ended with some of the rows, and its connection is usable.
     Source(Error),
-    /// The one that runs `COPY`.
+    /// The one that runs `COPY`. Neither connection stays usable.
     Target(Error),
 }
 
@@ -26,12 +26,26 @@ pub enum CopyError {
 pub async fn copy_cursor(
     (source, cursor): (&mut Connection, &str),
     (target, copy): (&mut Connection, &str),
-    mut progress: impl FnMut(u64),
+    progress: impl FnMut(u64),
 ) -> Result<(), CopyError> {
     let mut out = BytesMut::new();
     put_query(&mut out, copy);
     target.flush().await.map_err(CopyError::Target)?;
     target.ask(out.split(), COPY_IN).await.map_err(CopyError::Target)?;
+    let moved = move_rows((source, cursor), target, progress).await;
+    if let Ok(()) | Err(CopyError::Source(_)) = moved {
+        frontend::copy_done(&mut out);
+        target.ask(out, READY).await.map_err(CopyError::Target)?;
+    }
+    moved
+}
+
+async fn move_rows(
+    (source, cursor): (&mut Connection, &str),
+    target: &mut Connection,
+    mut progress: impl FnMut(u64),
+) -> Result<(), CopyError> {
+    let mut out = BytesMut::new();
     // A cursor is a portal. `FETCH` would store all its rows before it sends the first one.
     frontend::execute(cursor, 0, &mut out).map_err(|error| CopyError::Source(error.into()))?;
     frontend::sync(&mut out);
@@ -51,8 +65,7 @@ pub async fn copy_cursor(
             progress(std::mem::take(&mut rows));
         }
         if message.tag == READY {
-            frontend::copy_done(&mut out);
-            return target.ask(out, READY).await.map(drop).map_err(CopyError::Target);
+            return Ok(());
         }
     }
 }

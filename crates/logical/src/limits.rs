@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-/// Longest time to connect to one gateway and log in.
-pub const LOGIN_WAIT: Duration = Duration::from_secs(5);
-/// Longest wait for the answer to a statement. Creating a slot waits for open transactions.
+/// Longest time to connect to one gateway and log in: eight round trips on a line that is full.
+pub const LOGIN_WAIT: Duration = Duration::from_secs(15);
+/// Longest silence within the answer to a statement. Creating a slot waits for open transactions.
 pub const ANSWER_WAIT: Duration = Duration::from_secs(60);
 /// Bytes that one read of the socket asks for.
 pub const READ_BYTES: usize = 64 * 1024;

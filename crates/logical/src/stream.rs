@@ -83,6 +83,11 @@ impl Stream {
         }
     }
 
+    /// When [`Self::receive`] last got bytes. On a narrow line, one row can take long.
+    pub fn heard(&self) -> tokio::time::Instant {
+        self.0.heard()
+    }
+
     /// Lets the slot forget all transactions up to a position, and requests a keepalive.
     ///
     /// # Errors

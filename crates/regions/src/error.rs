@@ -86,6 +86,18 @@ impl Error {
         }
     }
 
+    /// Whether the connection to another region has ended or failed.
+    pub(crate) fn is_interruption(&self) -> bool {
+        match self {
+            // Class 57 has the shutdowns, and a session that was ended.
+            Self::Peer { source: Wire::Server { code, .. }, .. } => {
+                code.starts_with("57") || code.starts_with("08")
+            }
+            Self::Peer { .. } => true,
+            _ => false,
+        }
+    }
+
     pub(crate) fn peer(address: &str) -> impl Fn(Wire) -> Self {
         move |source| Self::Peer { address: address.to_owned(), source }
     }

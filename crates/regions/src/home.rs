@@ -68,12 +68,7 @@ impl Home {
     /// # Errors
     /// [`Error::Sql`] if the database does not exist, [`Error::Local`].
     pub async fn admin(&self) -> Result<Admin, Error> {
-        let (client, connection) = self.login.connect(NoTls).await?;
-        // The task ends with the client.
-        tokio::spawn(connection);
-        let admin = Admin(client);
-        admin.configure().await?;
-        Ok(admin)
+        Admin::connect(&self.login).await
     }
 
     /// Connects as the applier, for a purpose that `pg_stat_activity` shows. Fails while the session
@@ -108,6 +103,19 @@ pub(crate) fn application_name(purpose: &str) -> String {
 }
 
 impl Admin {
+    /// Connects with a superuser's login.
+    ///
+    /// # Errors
+    /// [`Error::Sql`] if the database does not exist, [`Error::Local`].
+    pub async fn connect(login: &Config) -> Result<Self, Error> {
+        let (client, connection) = login.connect(NoTls).await?;
+        // The task ends with the client.
+        tokio::spawn(connection);
+        let admin = Self(client);
+        admin.configure().await?;
+        Ok(admin)
+    }
+
     /// Gives the session its settings.
     pub(crate) async fn configure(&self) -> Result<(), Error> {
         let wait = ENROL_LOCK_WAIT.as_millis().to_string();

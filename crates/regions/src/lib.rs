@@ -17,7 +17,7 @@
 //! - No value enters a column whose type differs from the peer's.
 //! - With whole schemas, all regions run the same schema changes in the same order, and no row is
 //!   applied before a change that its region had. See [`rules::migration`].
-//! - Every rejected change has a row in `quorate.conflict`.
+//! - Every rejected change has a row in `quorate.conflict`, unless it equals the change that wins.
 //!
 //! # Where to start reading
 //!
@@ -41,4 +41,5 @@ pub use error::Error;
 pub use home::{Admin, Home};
 pub use peers::{Invitation, Offer, Token};
 pub use region::{Cluster, Region};
+pub use schema::dissolve::FORMER_SCHEMA;
 pub use upkeep::{Conflict, ConflictFilter, Keep, ParkedRow, discard, resolve};

@@ -4,8 +4,12 @@ use std::time::Duration;
 
 /// Interval of heartbeats, of questions to peers, and of retries after a failure.
 pub const TICK: Duration = Duration::from_secs(1);
-/// Longest wait for a peer's answer to the regular question. The stream then starts again.
-pub const HELLO_WAIT: Duration = Duration::from_secs(5);
+/// Silence of a peer after which the region reports it. The stream goes on waiting.
+pub const SILENCE_SHOWN: Duration = Duration::from_secs(5);
+/// Silence of a peer after which the region tries whether a new connection reaches it.
+pub const SILENCE_DOUBTED: Duration = Duration::from_millis(2500);
+/// Longest wait until a peer's catalogs show a transaction that its stream has brought.
+pub const VISIBLE_WAIT: Duration = Duration::from_secs(30);
 /// Interval of feedback to a peer. Each feedback flushes the local WAL.
 pub const FEEDBACK_EVERY: Duration = Duration::from_millis(500);
 /// Silence of a stream after which it starts again. A large transaction is decoded first.
@@ -60,6 +64,8 @@ pub const TOMBSTONE_KEEP: Duration = Duration::from_secs(60);
 pub const FORGET_EVERY: Duration = Duration::from_secs(10);
 /// Most tombstones of a table that one transaction removes.
 pub const FORGET_ROWS: usize = 10_000;
+/// Most conflicts that one transaction removes for their age.
+pub const EXPIRE_CONFLICTS: u32 = 10_000;
 /// Most commit timestamps that one transaction saves.
 pub const SAVE_COMMITS: i64 = 100_000;
 /// Most saved commit timestamps in one row. PostgreSQL stores such a row without compression.

@@ -2,13 +2,13 @@
 
 use quorate_logical::{Connection, Login, Row, literal};
 use serde::de::DeserializeOwned;
-use tokio::sync::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep};
 
 use crate::Error;
 use crate::error::from_json;
 use crate::home::single;
-use crate::limits::{BATCH_EVERY, HELLO_WAIT};
+use crate::limits::{BATCH_EVERY, VISIBLE_WAIT};
 use crate::schema::types::{self, TYPES};
 
 /// Only whole schemas publish partitions by their root. Every release answers this.
@@ -45,6 +45,22 @@ impl Source {
         from_json(single(rows).as_deref())
     }
 
+    /// Those of these tables, which must have a key, that have neither rows nor tombstones.
+    pub(crate) async fn empty_tables(
+        &self,
+        connection: &mut Connection,
+        tables: &[String],
+    ) -> Result<Vec<String>, Error> {
+        let sql = "SELECT to_json(ARRAY(
+            SELECT name FROM unnest($1::text[]) name WHERE quorate.last_key(name) IS NULL))";
+        let tables = literal::array(tables.iter().map(|name| Some(name.as_str())));
+        match self.ask(connection, sql, &[Some(&tables)]).await {
+            // The caller then asks for each table, and reports the one that fails.
+            Err(Error::Peer { source, .. }) if source.is_answer() => Ok(Vec::new()),
+            answer => answer,
+        }
+    }
+
     /// Runs statements on such a connection.
     pub(crate) async fn run(&self, connection: &mut Connection, sql: &str) -> Result<(), Error> {
         connection.batch(sql).await.map_err(Error::peer(&self.address))
@@ -57,17 +73,56 @@ pub(crate) struct Questions {
     pub(crate) peer: String,
     pub(crate) address: String,
     connection: Mutex<Connection>,
+    /// While a question is open: when it was asked, or when the peer was last heard since.
+    silent_since: watch::Sender<Option<Instant>>,
+    is_closed: watch::Sender<bool>,
 }
 
 impl Questions {
     pub(crate) fn new(peer: &str, address: &str, connection: Connection) -> Self {
-        Self { peer: peer.to_owned(), address: address.to_owned(), connection: connection.into() }
+        Self {
+            peer: peer.to_owned(),
+            address: address.to_owned(),
+            connection: connection.into(),
+            silent_since: watch::Sender::new(None),
+            is_closed: watch::Sender::new(false),
+        }
     }
 
     pub(crate) async fn rows(&self, sql: &str, values: &[Option<&str>]) -> Result<Vec<Row>, Error> {
-        let mut connection = self.connection.lock().await;
-        let answer = timeout(HELLO_WAIT, connection.query(sql, values)).await;
-        answer.unwrap_or(Err(silent())).map_err(Error::peer(&self.address))
+        let asking = async {
+            let mut connection = self.connection.lock().await;
+            self.silent_since.send_replace(Some(Instant::now()));
+            let answer = connection.query(sql, values).await;
+            self.silent_since.send_replace(None);
+            answer.map_err(Error::peer(&self.address))
+        };
+        tokio::select! {
+            biased;
+            closed = self.closed() => Err(closed),
+            answer = asking => answer,
+        }
+    }
+
+    /// Since when the peer has sent nothing, although it has a question to answer.
+    pub(crate) fn silent_since(&self) -> Option<Instant> {
+        *self.silent_since.borrow()
+    }
+
+    /// Notes that another connection to the same gateway has received bytes.
+    pub(crate) fn note_heard(&self, at: Instant) {
+        self.silent_since.send_modify(|since| *since = since.map(|since| since.max(at)));
+    }
+
+    /// Fails all open and later questions.
+    pub(crate) fn close(&self) {
+        self.is_closed.send_replace(true);
+    }
+
+    /// Waits for [`Self::close`].
+    pub(crate) async fn closed(&self) -> Error {
+        let _sender_lives = self.is_closed.subscribe().wait_for(|is| *is).await.is_ok();
+        Error::peer(&self.address)(quorate_logical::Error::Closed)
     }
 
     /// Runs a query that returns one JSON value.
@@ -93,17 +148,15 @@ impl Questions {
         after: &[String],
     ) -> Result<(), Error> {
         let array = |all: &[String]| literal::array(all.iter().map(|one| Some(one.as_str())));
-        let (ids, until) = (array(after), Instant::now() + HELLO_WAIT);
+        let (ids, until) = (array(after), Instant::now() + VISIBLE_WAIT);
         while !after.is_empty() && !self.ask::<bool>(ARE_VISIBLE, &[Some(&ids)]).await? {
             if Instant::now() > until {
-                return Err(Error::peer(&self.address)(silent()));
+                return Err(Error::peer(&self.address)(quorate_logical::Error::Silent(
+                    VISIBLE_WAIT,
+                )));
             }
             sleep(BATCH_EVERY).await;
         }
         types::check(db, &self.peer, &self.ask(TYPES, &[Some(&array(tables))]).await?).await
     }
-}
-
-fn silent() -> quorate_logical::Error {
-    quorate_logical::Error::Silent(HELLO_WAIT)
 }

@@ -50,6 +50,7 @@ pub mod metrics;
 mod mounts;
 pub mod notify;
 pub mod offline;
+mod operating;
 mod page;
 pub mod peers;
 mod ports;

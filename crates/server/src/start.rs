@@ -88,7 +88,8 @@ async fn run_node(
     let gateway = Gateway::start(Arc::clone(&world) as _, tls, ports);
     let gateway = gateway.map_err(|e| with_hint(&e, e.hint()))?;
     let probes = Probes::new(&agent, Arc::clone(&world), gateway.meter());
-    let subsystems = crate::subsystems::start(&agent, &config, &web_tls);
+    let subsystems =
+        crate::subsystems::start(&agent, &config, &web_tls, crate::operating::subsystems());
     let faults = Faults::new(Arc::clone(&node), gateway.door());
     let conductor = Conductor::new(Arc::clone(&agent), faults);
     spawn(
@@ -117,9 +118,9 @@ async fn run_node(
         logins.watch(tls_findings, Arc::clone(&world.directories));
     }
     crate::subsystems::serve_partners(&api);
-    crate::subsystems::start_operating(&api, move || forming.as_ref().and_then(|it| it.reason()));
+    crate::operating::start(&api, move || forming.as_ref().and_then(|it| it.reason()));
     quorate_tasks::spawn("lock-owners", routes::clients::owners::run(api.clone()));
-    let api = routes::router(api, crate::subsystems::routes(), page);
+    let api = routes::router(api, crate::subsystems::routes(crate::operating::subsystems()), page);
     let cancel = gateway.cancel_client();
     let sessions = Arc::new(Sessions::new(world, SESSIONS_MAX, cancel));
     let served = Served {

@@ -5,12 +5,10 @@ mod ca;
 mod copies;
 mod cron_jobs;
 pub(crate) mod database;
-mod declared;
 pub(crate) mod follow;
 mod former_service;
 pub(crate) mod host_names;
 pub(crate) mod logins;
-mod maintenance;
 pub(crate) mod pools;
 pub(crate) mod regions;
 pub(crate) mod scrub;
@@ -39,9 +37,9 @@ const REPORT_EVERY: Duration = Duration::from_secs(2);
 /// How long a rendering waits for its answer. A later rendering shows a late one.
 const REPORT_WAIT: Duration = Duration::from_millis(150);
 
-/// The only list of subsystems, in the order of the web page.
-fn all() -> Vec<Entry> {
-    vec![
+/// The subsystems in the order of the web page, which ends with `more`.
+fn all(more: Vec<Entry>) -> Vec<Entry> {
+    let mut all = vec![
         entry(|agent, _, _| database::Watching::new(agent)),
         entry(|agent, _, _| backups::Backups(Arc::clone(&agent.backups))),
         entry(|agent, _, _| scrub::Scrubbing::new(&agent.node)),
@@ -55,32 +53,32 @@ fn all() -> Vec<Entry> {
         entry(|agent, _, _| copies::TableCopies::new(&agent.node)),
         entry(|agent, _, _| upgrade::Upgrades::new(agent)),
         entry(|agent, _, _| cron_jobs::CronJobs::new(&agent.node)),
-        entry(|_, _, _| declared::Declared::default()),
-        entry(|agent, _, _| maintenance::Maintainer::new(&agent.node)),
         entry(|agent, _, _| pools::Pools::new(&agent.node)),
         entry(|agent, _, _| logins::Logins::new(&agent.node)),
         entry(|agent, config, _| former_service::FormerService::new(&agent.node, config)),
         entry(|agent, config, _| host_names::Names::new(agent, config)),
         entry(|agent, config, _| ca::Ca::new(agent, config)),
-    ]
+    ];
+    all.extend(more);
+    all
 }
 
 /// A subsystem before a node runs it.
-struct Entry {
+pub(crate) struct Entry {
     routes: Routes,
     create: Box<Create>,
 }
 
 type Create = dyn Fn(&Arc<Agent>, &Config, &Arc<TlsSource>) -> Arc<dyn Subsystem>;
 
-fn entry<S: Subsystem>(new: fn(&Arc<Agent>, &Config, &Arc<TlsSource>) -> S) -> Entry {
+pub(crate) fn entry<S: Subsystem>(new: fn(&Arc<Agent>, &Config, &Arc<TlsSource>) -> S) -> Entry {
     let create: Box<Create> = Box::new(move |agent, config, tls| Arc::new(new(agent, config, tls)));
     Entry { routes: S::routes(), create }
 }
 
 /// The routes of all subsystems.
-pub(crate) fn routes() -> Routes {
-    all().into_iter().map(|entry| entry.routes).fold(Routes::default(), Routes::merge)
+pub(crate) fn routes(more: Vec<Entry>) -> Routes {
+    all(more).into_iter().map(|entry| entry.routes).fold(Routes::default(), Routes::merge)
 }
 
 /// Lets the clusters that lead or follow this one read its streams, and ask about its hosts.
@@ -91,22 +89,15 @@ pub(crate) fn serve_partners(api: &Api) {
     );
 }
 
-/// Starts the subsystems that do an operator's work through the API's own handlers. `forming` gives the
-/// reason while a new cluster waits for its peers.
-pub(crate) fn start_operating(api: &Api, forming: impl Fn() -> Option<String> + Send + 'static) {
-    let api = api.clone();
-    quorate_tasks::spawn("operating", async move {
-        while forming().is_some() || api.node.parts.consensus.state().cluster_id.is_empty() {
-            quorate_tasks::tick(FINDINGS_EVERY).await;
-        }
-        declared::start(&api);
-        maintenance::start(&api);
-    });
-}
-
 /// Starts all subsystems, and passes their findings to this node's heartbeats.
-pub(crate) fn start(agent: &Arc<Agent>, config: &Config, web_tls: &Arc<TlsSource>) -> Subsystems {
-    let subsystems: Subsystems = all().iter().map(|s| (s.create)(agent, config, web_tls)).collect();
+pub(crate) fn start(
+    agent: &Arc<Agent>,
+    config: &Config,
+    web_tls: &Arc<TlsSource>,
+    more: Vec<Entry>,
+) -> Subsystems {
+    let subsystems: Subsystems =
+        all(more).iter().map(|s| (s.create)(agent, config, web_tls)).collect();
     subsystems.iter().cloned().for_each(Subsystem::start);
     let (agent, asked) = (Arc::clone(agent), Arc::clone(&subsystems));
     quorate_tasks::spawn("findings", async move {

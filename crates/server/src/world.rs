@@ -4,11 +4,12 @@
 mod budget;
 mod fate;
 mod follower;
+mod planned_work;
 mod reach;
 mod replicas;
 mod silent_nodes;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -22,7 +23,6 @@ use quorate_core::authority::{Authority, Phase};
 use quorate_core::contract::Action;
 use quorate_core::coordinator::Peer;
 use quorate_core::document::Document;
-use quorate_core::drain::DrainStatus;
 use quorate_core::lag::Ends;
 use quorate_core::status::Lag;
 use quorate_core::write_stop::WriteStop;
@@ -145,27 +145,6 @@ impl Cluster {
         quorate_agent::term::drain::report(&self.node, |status| {
             status.holds_clients = holds_clients
         });
-    }
-
-    /// The writer's part in planned work, and the sessions that its server has opened.
-    fn writers_drain(&self) -> (DrainStatus, BTreeSet<u16>) {
-        let Node { parts, draining, .. } = &*self.node;
-        match parts.consensus.state().authority.writer {
-            Some(writer) if writer == parts.me => (draining.status(), draining.nested_sessions()),
-            writer => writer
-                .and_then(|it| parts.health.status_of(it))
-                .map(|it| (it.drain, it.nested_sessions))
-                .unwrap_or_default(),
-        }
-    }
-
-    /// The message with which the gateway sends its clients away, if it does.
-    fn draining(&self, state: &State) -> Option<&'static str> {
-        let message = match state.drained.contains(&self.node.parts.me) {
-            true => "this node is drained for maintenance",
-            false => "this node's gateway is shutting down",
-        };
-        self.node.draining.status().stage.is_closed().then_some(message)
     }
 
     fn look(&self) -> View {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures_util::future::BoxFuture;
+use quorate_core::slowness::RoundTrips;
 use quorate_core::tables::TablesChange;
 use quorate_core::{NodeId, State};
 use ring::rand::{self, SystemRandom};
@@ -39,6 +40,9 @@ pub trait Cluster: Send + Sync + 'static {
     /// Whether this node has recently heard from `node`. The answer affects only speed, not
     /// correctness.
     fn is_alive(&self, node: NodeId) -> bool;
+
+    /// The distances between the nodes. They too affect only speed.
+    fn round_trips(&self) -> RoundTrips;
 
     /// Microseconds since 1970.
     fn wall(&self) -> u64 {

@@ -6,10 +6,11 @@ mod paxos;
 mod read;
 mod write;
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 
 pub(crate) use index::Lookup;
 pub(crate) use paxos::is_expired;
+use quorate_core::slowness::RoundTrips;
 use quorate_core::{NodeId, State};
 use quorate_dynamodb::{Error, Kind};
 use tokio::sync::Mutex;
@@ -25,6 +26,7 @@ pub(crate) struct Coordinator {
     pub(crate) replica: Arc<Replica>,
     network: Arc<dyn Network>,
     item_locks: Vec<Mutex<()>>,
+    round_trips: RwLock<Arc<RoundTrips>>,
 }
 
 impl Coordinator {
@@ -34,7 +36,21 @@ impl Coordinator {
         replica: Arc<Replica>,
     ) -> Arc<Self> {
         let item_locks = (0..limits::ITEM_LOCKS).map(|_| Mutex::new(())).collect();
-        Arc::new(Self { me: replica.store.me, cluster, replica, network, item_locks })
+        let round_trips = RwLock::new(Arc::new(cluster.round_trips()));
+        Arc::new(Self { me: replica.store.me, cluster, replica, network, item_locks, round_trips })
+    }
+
+    /// Keeps the distances between the nodes up to date, so that no request has to collect them.
+    pub(crate) async fn follow_round_trips(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(limits::PEER_LOOK).await;
+            let now = Arc::new(self.cluster.round_trips());
+            *self.round_trips.write().unwrap_or_else(PoisonError::into_inner) = now;
+        }
+    }
+
+    fn round_trips(&self) -> Arc<RoundTrips> {
+        Arc::clone(&self.round_trips.read().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// The cluster state that this node's copies have adopted.

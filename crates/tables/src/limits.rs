@@ -9,7 +9,20 @@ pub const SIBLINGS_MAX: usize = 16;
 
 /// Longest time for one operation on an item.
 pub const REQUEST_WITHIN: Duration = Duration::from_secs(5);
-/// Time that a coordinator waits for the fewest necessary copies before it asks the others too.
+/// Longest wait of an operation on a `conditional` item for the operations before it. The operation
+/// is then throttled. If it begins, it still has the whole of [`REQUEST_WITHIN`].
+pub const TURN_WITHIN: Duration = Duration::from_secs(2);
+/// Time by which a node that has forwarded an operation outwaits its coordinator.
+pub const FORWARD_MARGIN: Duration = Duration::from_secs(2);
+/// Longest time for a page of a background transfer, which shares a narrow line with other pages.
+pub const BACKGROUND_WITHIN: Duration = Duration::from_secs(120);
+/// Time without any progress after which a stream with unanswered requests is replaced.
+pub const STREAM_SILENCE_MAX: Duration = Duration::from_secs(10);
+/// A node is near if its round trip exceeds twice the shortest one by no more than this. The margin
+/// keeps the jitter of a local network from moving an item's coordinator.
+pub const NEAR_MARGIN: Duration = Duration::from_millis(10);
+/// Time that a coordinator waits for the fewest necessary copies, beyond their round trip, before it
+/// asks the others too.
 pub const SPARE_AFTER: Duration = Duration::from_millis(20);
 /// Pause before a coordinator retries a copy that was not ready.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -68,7 +81,8 @@ pub const TRANSFER_PAGE_WITHIN: Duration = Duration::from_secs(15);
 
 /// Bytes that a copy reads for one list of hashes.
 pub const LISTING_BYTES_MAX: usize = 8 << 20;
-/// Partitions that a `Scan` reads at the same time while they are nearly empty.
+/// Partitions that a `Scan` reads at the same time, each of which may answer with a full page. A
+/// table that is smaller than these pages together may be read at once.
 pub const SCAN_WIDTH_MAX: usize = 8;
 /// Longest message between nodes: a full page, and an item with all its siblings.
 pub const MESSAGE_BYTES_MAX: usize = 32 << 20;

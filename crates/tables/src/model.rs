@@ -6,6 +6,7 @@
 mod cells;
 mod entry;
 mod key;
+pub(crate) mod nearness;
 mod quorum;
 mod record;
 mod register;

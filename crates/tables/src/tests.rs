@@ -3,6 +3,7 @@
 mod api;
 mod counterexamples;
 mod defaults;
+mod distance;
 mod histories;
 mod host;
 mod http;

@@ -6,13 +6,15 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll, ready};
 
 use futures_util::future::BoxFuture;
 use quorate_core::NodeId;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
 
@@ -111,7 +113,9 @@ async fn exchange(
     tokio::time::timeout(limits::REQUEST_WITHIN, stream.read_u8()).await??;
     let pending = Pending::default();
     let pending = || pending.lock().unwrap_or_else(PoisonError::into_inner);
+    let progress = Mutex::new(Instant::now());
     let (reader, writer) = tokio::io::split(stream);
+    let reader = Watched { reader, progress: &progress };
     let mut number = 0;
     let sending = write_frames(writer, calls, |call: Call, buffer| {
         number += 1;
@@ -123,7 +127,11 @@ async fn exchange(
         call.into_iter().zip([reply]).for_each(|((_, responder, _), reply)| responder.send(reply));
     });
     let stalled = async {
-        let is_late = |sent: Instant| sent.elapsed() > 2 * limits::REQUEST_WITHIN;
+        let is_late = |sent: Instant| {
+            let heard = *progress.lock().unwrap_or_else(PoisonError::into_inner);
+            sent.max(heard).elapsed() > limits::STREAM_SILENCE_MAX
+                || sent.elapsed() > limits::BACKGROUND_WITHIN
+        };
         while !pending().values().next().is_some_and(|(sent, ..)| is_late(*sent)) {
             sleep(limits::PEER_LOOK).await;
         }
@@ -132,6 +140,24 @@ async fn exchange(
         ended = sending => ended,
         ended = receiving => ended,
         () = stalled => Err(io::ErrorKind::TimedOut.into()),
+    }
+}
+
+/// Notes when bytes last arrived. On a narrow line, one message can take long.
+struct Watched<'a, R> {
+    reader: R,
+    progress: &'a Mutex<Instant>,
+}
+
+impl<R: AsyncRead + Unpin> AsyncRead for Watched<'_, R> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let read = ready!(Pin::new(&mut self.reader).poll_read(context, buffer));
+        *self.progress.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+        Poll::Ready(read)
     }
 }
 

@@ -67,6 +67,7 @@ impl Upkeep {
         tasks.spawn(supervised("tables-build-indexes", Arc::clone(self).build_indexes()));
         tasks.spawn(supervised("tables-activate-indexes", Arc::clone(self).activate_indexes()));
         tasks.spawn(supervised("tables-exchange-reports", Arc::clone(self).exchange_reports()));
+        tasks.spawn(supervised("tables-round-trips", Arc::clone(&self.node).follow_round_trips()));
         tasks
     }
 

@@ -10,6 +10,10 @@ pub(crate) const BATCH: usize = 50;
 /// The share of its values that a sequence has left when it is reported.
 const WARNING_PERCENT: i128 = 10;
 const CRITICAL_PERCENT: i128 = 1;
+/// A step, such as a region's 64, uses up the range sooner, so that a tenth of it is few rows. Such a
+/// sequence is also reported when it has used half of its range, and has these values left.
+const WARNING_VALUES: i128 = 10_000_000;
+const CRITICAL_VALUES: i128 = 1_000_000;
 /// Bytes of `bigint`.
 const WIDEST: u32 = 8;
 
@@ -87,10 +91,14 @@ impl Sequence {
         let narrower = of_column.filter(|(_, end)| (own_end - end) * sign > 0);
         let end = narrower.map_or(own_end, |(_, end)| end);
         let (left, all) = (((end - self.last) * sign).max(0), (end - first) * sign);
-        if left * 100 > all * WARNING_PERCENT {
+        let (name, values) = (&self.name, left / self.increment.abs());
+        let is_stepped = self.increment.abs() > 1 && all / self.increment.abs() > WARNING_VALUES;
+        let is_below = |percent, least| {
+            left * 100 <= all * percent || is_stepped && values < least && left * 2 <= all
+        };
+        if !is_below(WARNING_PERCENT, WARNING_VALUES) {
             return None;
         }
-        let (name, values) = (&self.name, left / self.increment.abs());
         let limit = narrower.map(|(it, _)| format!(" that fit column {} of {}", it.name, it.table));
         let sentence = format!(
             "sequence {name} in database {database} has {values} values left{}. After that, inserts fail",
@@ -98,7 +106,7 @@ impl Sequence {
         );
         let finding = Finding::new("database", "sequence-ends", sentence.replace('`', "'"));
         let finding = finding.about(format!("{database}/{name}")).remedy(self.remedy(end));
-        Some(if left * 100 <= all * CRITICAL_PERCENT { finding.critical() } else { finding })
+        Some(if is_below(CRITICAL_PERCENT, CRITICAL_VALUES) { finding.critical() } else { finding })
     }
 
     /// Its first and its last value.

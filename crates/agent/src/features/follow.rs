@@ -18,6 +18,7 @@ mod knowledge;
 mod limits;
 pub mod login;
 pub mod mirror;
+mod neighbour;
 mod notice;
 mod older_releases;
 mod serve;

@@ -1,4 +1,4 @@
-//! Compresses what the writer sends for a copy or a patch, where the line is the limit.
+//! Compresses a copy, a patch or a follower's WAL, where the line is the limit.
 //!
 //! The sender spends on compression at most the time that it would have waited for the line. Each frame
 //! has four bytes with its length, and with the highest bit set if it is compressed by Zstandard.
@@ -96,7 +96,7 @@ async fn expand(
     loop {
         let header = from.read_u32().await?;
         let frame = buffer.get_mut(..(header & !IS_COMPRESSED) as usize);
-        let frame = frame.ok_or_else(|| io::Error::other("a frame of the copy is too long"))?;
+        let frame = frame.ok_or_else(|| io::Error::other("a compressed frame is too long"))?;
         from.read_exact(frame).await?;
         match header & IS_COMPRESSED {
             0 => to.write_all(frame).await?,

@@ -49,6 +49,8 @@ pub enum Hello {
     },
     /// Get early WAL from the writer of this term, beside the stream.
     Tail { term: Term },
+    /// In a cluster that follows: copy the database from this standby.
+    CopyStandby { term: Term },
 }
 
 /// The answer to [`Hello`].
@@ -78,6 +80,8 @@ pub enum Answer {
     },
     /// The WAL that the caller needs next is no longer kept: copy the database.
     LogGone,
+    /// To [`Hello::CopyStandby`]: the called node is copying the database from the leader itself.
+    Copying,
     /// The called node is not the writer of that term, or cannot send WAL now.
     NotServing { because: String },
 }
@@ -246,7 +250,9 @@ impl Follow {
                 let _ = self.news.send(FeedNews::Diverged { term: self.term, fork }).await;
                 Err(io::Error::other(format!("local WAL diverged from the writer's WAL at {fork}")))
             }
-            Answer::Compressed => Err(io::Error::other("the writer answered as for a copy")),
+            Answer::Compressed | Answer::Copying => {
+                Err(io::Error::other("the writer answered as for a copy"))
+            }
             Answer::LogGone => {
                 let _ = self.news.send(FeedNews::LogGone { term: self.term }).await;
                 Err(io::Error::other("the writer no longer has the WAL that this node needs"))
@@ -312,9 +318,9 @@ impl Target for Copy {
             {
                 (Answer::Welcome { .. }, stream) => Ok(Box::new(stream) as BoxStream),
                 (Answer::Compressed, stream) => Ok(super::compression::receiving(stream)),
-                (Answer::Diverged { .. } | Answer::LogGone, _) => Err(io::Error::other(
-                    "the writer rejected the request to copy its data directory",
-                )),
+                (Answer::Diverged { .. } | Answer::LogGone | Answer::Copying, _) => Err(
+                    io::Error::other("the writer rejected the request to copy its data directory"),
+                ),
                 (Answer::NotServing { because }, _) => Err(io::Error::other(because)),
             }
         })

@@ -27,6 +27,7 @@ pub async fn serve(node: Arc<Node>, peer: NodeId, mut stream: LinkStream) {
         Hello::Follow { term, end, incomplete, needs } => (term, Some(end), incomplete, needs),
         Hello::Copy { term, .. } => (term, None, false, None),
         Hello::Cascade { term, end } => return cascade(&node, peer, stream, term, &end).await,
+        Hello::CopyStandby { term } => return give_copy(&node, peer, stream, term).await,
         Hello::Tail { term } => return crate::wal::overlap::serve(&node, peer, term, stream).await,
     };
     let (answer, admitted) = judge(&node, peer, (end.as_ref(), needs), term).await;
@@ -120,6 +121,30 @@ async fn cascade(node: &Node, peer: NodeId, mut stream: LinkStream, term: Term, 
                 "stopped sending WAL: this node no longer streams from the writer"
             );
         }
+    }
+}
+
+/// Lets another node of a cluster that follows copy this standby, which the leader has accepted.
+async fn give_copy(node: &Node, peer: NodeId, mut stream: LinkStream, term: Term) {
+    let Some(database) = &node.parts.database else { return };
+    let is_current = !node.parts.consensus.state().lead.leads()
+        && database.is_admitted(term)
+        && streaming_end(database, term).await.is_ok_and(|end| end.is_some());
+    let answer = match (is_current, node.distant_copy.is_recent()) {
+        (true, _) => Answer::welcome(Vec::new()),
+        (false, true) => Answer::Copying,
+        (false, false) => Answer::NotServing { because: "it receives no WAL".to_owned() },
+    };
+    if frame::write_json(&mut stream, &answer, HELLO_BYTES_MAX).await.is_err() || !is_current {
+        return;
+    }
+    stream.allow_slow_reader();
+    let (_open, closed) = watch::channel(false);
+    let serve =
+        Serve { pg_socket: database.options.socket(), peer, purpose: Purpose::Clone, closed };
+    tokio::select! {
+        ended = serve_wal(stream, serve) => tracing::debug!(%peer, ?ended, "a tunnel ended"),
+        () = node.state_is(|state| state.authority.term != term) => {}
     }
 }
 

@@ -1,6 +1,6 @@
 //! The maintenance window.
 
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,7 +16,11 @@ const ROUND: Duration = Duration::from_secs(150);
 
 /// A workload that waits while the gateways hold it.
 fn held() -> Options {
-    Options { connect_limit: limits::RECOVER, statement_limit: limits::RECOVER, ..Options::default() }
+    Options {
+        connect_limit: limits::RECOVER,
+        statement_limit: limits::RECOVER,
+        ..Options::default()
+    }
 }
 
 /// Sets a window of three hours, which begins this many hours after the last full hour.
@@ -79,7 +83,10 @@ fn a_window_restarts_three_nodes_under_load_and_then_drills() -> Result<()> {
     for node in NODES {
         let shown =
             "SELECT current_setting('shared_buffers') || current_setting('max_connections')";
-        ensure!(local::one(&cluster.node(node)?.socket_dir(), shown)? == "40MB90", "{node} has the former settings");
+        ensure!(
+            local::one(&cluster.node(node)?.socket_dir(), shown)? == "40MB90",
+            "{node} has the former settings"
+        );
     }
     scenario.step(format!("the turns: {:?}", turns(&cluster, "maintenance-ended")));
     cluster.command("n1", &["config", "set", "maintenance.switchover_drill", "true"])?;
@@ -133,12 +140,14 @@ fn hosts_reboot_in_turn_and_one_that_does_not_return_stops_the_round() -> Result
     check_no_failure(&cluster, load)
 }
 
-/// Fills a directory with links to these programs, as a package replaces files in place.
+/// Fills a directory with scripts that run these programs, as a package replaces files in place.
+/// A node would resolve links once, at its start.
 fn install(programs: &Path, into: &Path) -> Result<()> {
     for program in std::fs::read_dir(programs)? {
         let program = program?;
         let new = into.join("new");
-        symlink(program.path(), &new)?;
+        std::fs::write(&new, format!("#!/bin/sh\nexec '{}' \"$@\"\n", program.path().display()))?;
+        std::fs::set_permissions(&new, std::fs::Permissions::from_mode(0o755))?;
         std::fs::rename(new, into.join(program.file_name()))?;
     }
     Ok(())

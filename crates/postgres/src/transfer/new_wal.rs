@@ -102,13 +102,11 @@ impl NewWal {
         source: &Source,
         target: &mut dyn Target,
     ) -> Result<(), Error> {
-        for name in
-            (first..=self.history.lineage.timeline.0).map(|number| format!("{number:08X}.history"))
-        {
-            if let Some(content) = source.file(&format!("pg_wal/{name}"))? {
-                target.replace(&format!("pg_wal/{name}"), &content)?;
-                mark_archived(&name, target)?;
-            }
+        let timelines = first..=self.history.lineage.timeline.0;
+        let paths: Vec<_> = timelines.map(|it| format!("pg_wal/{it:08X}.history")).collect();
+        for (path, content) in source.files(&paths)? {
+            target.replace(&path, &content)?;
+            mark_archived(path.trim_start_matches("pg_wal/"), target)?;
         }
         Ok(())
     }

@@ -187,6 +187,15 @@ impl Source {
         Ok(self.rows("read a file", sql, (&path, Type::TEXT))?.first().and_then(|row| row.get(0)))
     }
 
+    /// Those of some small files that exist, with their paths, in one round trip.
+    pub(super) fn files(&self, paths: &[String]) -> Result<Vec<(String, Vec<u8>)>, Error> {
+        let sql = "SELECT path, pg_read_binary_file(path, 0, (pg_stat_file(path, true)).size, true) \
+                   FROM unnest($1) AS path";
+        let rows = self.rows("read some files", sql, (&paths, Type::TEXT_ARRAY))?;
+        let found = |row: &Row| Some((row.get(0), row.get::<_, Option<Vec<u8>>>(1)?));
+        Ok(rows.iter().filter_map(found).collect())
+    }
+
     /// Begins to read some spans. The answers have their order.
     pub(super) fn read(&self, requests: &[Request]) -> Pending<Vec<Content>> {
         let size = |it: &Request| it.span.bytes.end - it.span.bytes.start;

@@ -240,7 +240,8 @@ async fn of_archive(
     .await?;
     let listing = &opened.catalog.listing;
     let options = programs(&first_backup(listing).map_err(Failure::Refused)?.postgresql, file)?;
-    let (document, notes) = document::restore(&opened, &options, file.name, args).await?;
+    let (document, notes, _exchanged) =
+        document::restore(&opened, &options, file.name, args).await?;
     let (to, name) = (opened.to.clone(), opened.folder.clone());
     let contact = Contact::Ready(Source::Archive(Folder { to, name }));
     let system_id = listing.record.system_id;

@@ -15,6 +15,7 @@ use quorate_core::state::Change;
 use quorate_core::{Because, NodeId, TimelineId};
 use quorate_link::Authority;
 use quorate_postgres::{Admin, ServerOptions, discard_restore, replacement};
+use quorate_regions::FORMER_SCHEMA;
 use quorate_server::config::{Config, ConfigFile, FILE, passable_dir};
 use serde_json::json;
 
@@ -155,7 +156,8 @@ impl Restoration {
         let Self { mut source, mut watch } = self;
         let config = Config { dir: global.dir().canonicalize()?, file: file.clone() };
         let node = quorate_server::database::server_options(&config)?;
-        let (document, notes) = document::restore(&source.archive, &node, file.name, from).await?;
+        let (document, mut notes, exchanged) =
+            document::restore(&source.archive, &node, file.name, from).await?;
         let (key_file, backup) = (from.key_file.as_deref(), source.plan.backup.id);
         let (tables, table_notes) =
             for_new_cluster(&source.archive, key_file, backup, file.name).await?;
@@ -175,6 +177,9 @@ impl Restoration {
         let sealed = async {
             watch.after().await?;
             probe(global, new_archive, true).await?;
+            if let Some(database) = &exchanged {
+                notes.push(Box::pin(dissolve_region(&shown, database)).await);
+            }
             seal(&node, &shown, password).await
         };
         let timeline = match sealed.await {
@@ -239,6 +244,24 @@ pub(super) async fn probe(
              --archive-to, or start without an archive with --archive-to none"
         )
     })
+}
+
+/// Makes a region's database an ordinary one, in which every migration works. Returns a note.
+async fn dissolve_region(shown: &Shown, database: &str) -> String {
+    let login = Admin::new(Arc::new(shown.past.options.clone())).superuser_login(database);
+    let dissolved = async { quorate_regions::Admin::connect(&login).await?.dissolve().await };
+    let kept = match dissolved.await {
+        Ok(true) => format!(". Its parked rows and conflicts are in the schema {FORMER_SCHEMA}"),
+        Ok(false) => String::new(),
+        // The data matters more than this step, for example after the loss of all regions.
+        Err(error) => {
+            return format!(
+                "database {database} keeps the region's triggers, which reject some migrations, \
+                 because {error}. To remove them, run DROP SCHEMA quorate CASCADE in it"
+            );
+        }
+    };
+    format!("database {database} is an ordinary one now, without the region's triggers{kept}")
 }
 
 /// Turns the restored server's files into those of a node. Returns their timeline.

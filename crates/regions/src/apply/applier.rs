@@ -59,6 +59,8 @@ pub(crate) struct Applier<'a> {
     rules: KnownRules,
     /// The position in the peer's WAL up to which all changes are applied.
     pub(super) applied: Lsn,
+    /// When the peer created the slot to which that position belongs.
+    pub(super) slot_made: Option<i64>,
     /// The number of the schema change under which the tables and statements below were made.
     pub(super) changes: u64,
     pub(super) relations: Relations,
@@ -89,6 +91,7 @@ impl<'a> Applier<'a> {
             peer: peer.to_owned(),
             rules,
             applied: Lsn(0),
+            slot_made: None,
             changes: 0,
             relations: Relations::default(),
             tables: HashMap::new(),
@@ -108,8 +111,9 @@ impl<'a> Applier<'a> {
 
     /// Forgets the position if the peer has created a new slot. After `quorate recover`, the peer's
     /// new commits may have smaller positions than its lost ones.
-    pub(crate) async fn use_slot(&mut self, made: i64) -> Result<(), Error> {
-        let made = made.to_string();
+    pub(crate) async fn use_slot(&mut self, made: Option<i64>) -> Result<(), Error> {
+        self.slot_made = made;
+        let made = made.unwrap_or_default().to_string();
         let values = [Some(self.peer.as_str()), Some(&made)];
         let restart = "
             SELECT pg_replication_origin_session_reset(), pg_replication_origin_advance(origin, '0/0'),

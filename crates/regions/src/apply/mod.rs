@@ -17,6 +17,7 @@ pub(crate) mod conflicts;
 pub(crate) mod fast;
 pub(crate) mod keys;
 mod overtake;
+mod partial;
 pub(crate) mod parts;
 mod slow;
 mod spool;
@@ -26,6 +27,7 @@ pub(crate) mod twins;
 
 pub(crate) use applier::{Applier, KnownRules};
 pub(crate) use changes::SchemaChange;
+pub(crate) use partial::Partial;
 pub(crate) use stream::receive;
 
 /// The key of the advisory lock that is the turn: "quorate" in ASCII.

@@ -4,34 +4,97 @@ use std::convert::Infallible;
 use std::path::Path;
 
 use quorate_core::Lsn;
-use quorate_logical::pgoutput::Message;
+use quorate_logical::pgoutput::{Begin, Message};
 use quorate_logical::{Event, Stream};
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at, sleep_until};
 
 use super::applier::{Applier, Transaction};
+use super::partial::Partial;
 use super::spool::Spool;
 use super::steps::parse;
 use crate::limits::{BATCH_EVERY, BATCH_TRANSACTIONS, FEEDBACK_EVERY, PIECE_BYTES, SILENCE_MAX};
 use crate::questions::Questions;
 use crate::{Error, Region};
 
-/// Applies a peer's changes until something fails.
+/// Applies a peer's changes until something fails. `partial` has a complete transaction that precedes
+/// the stream, or nothing. Afterwards it has the transaction that was interrupted, if that is large.
 pub(crate) async fn receive(
     region: &Region,
-    mut applier: Applier<'_>,
-    mut stream: Stream,
+    (mut applier, mut stream): (Applier<'_>, Stream),
+    questions: &Questions,
+    partial: &mut Option<Partial>,
+) -> Result<Infallible, Error> {
+    let (mut inbox, dir) = (Inbox::default(), region.home.spool_dir.as_path());
+    if let Some(complete) = partial.take() {
+        complete.replay(|data| inbox.add(Event::Data(data), dir)).await?;
+    }
+    let Err(error) = exchange(region, &mut applier, &mut stream, &mut inbox, questions).await;
+    drop(stream);
+    if error.is_interruption() && inbox.is_worth_keeping() {
+        *partial = Box::pin(salvage(&mut applier, inbox, questions, dir)).await?;
+    }
+    Err(error)
+}
+
+/// Applies the transactions that have arrived, so that none of them travels again. Returns the
+/// beginning of the next one.
+async fn salvage(
+    applier: &mut Applier<'_>,
+    mut inbox: Inbox,
+    questions: &Questions,
+    dir: &Path,
+) -> Result<Option<Partial>, Error> {
+    while !inbox.whole.is_empty() && applier.overtaking.is_none() {
+        let (mut batch, described) = (inbox.lend(), std::mem::take(&mut inbox.described));
+        let sizes: Vec<_> = batch.iter().map(|one| one.spool.bytes()).collect();
+        let done = apply(applier, &mut batch, described, questions).await?;
+        inbox.take_back(batch, &sizes[..done]);
+    }
+    let Some(begin) = inbox.begin.filter(|_| applier.overtaking.is_none()) else { return Ok(None) };
+    if inbox.is_foreign == Some(true) {
+        // A stream leaves out each transaction whose commit record begins before the stream does.
+        return applier.skip_to(Lsn(begin.commit.0 + 1)).await.map(|()| None);
+    }
+    applier.skip_to(inbox.end).await?;
+    if inbox.next.in_memory().is_some() {
+        return Ok(None);
+    }
+    Partial::new(begin, (applier.applied(), applier.slot_made), inbox.next, dir).await.map(Some)
+}
+
+/// Applies the first transactions of a batch, and returns their number.
+async fn apply(
+    applier: &mut Applier<'_>,
+    batch: &mut [Transaction],
+    Described { tables, by }: Described,
+    questions: &Questions,
+) -> Result<usize, Error> {
+    // The types of whole schemas are equal under equal schema changes.
+    if !tables.is_empty() && applier.changes() == 0 && !questions.has_schemas().await? {
+        questions.check_types(&mut applier.db, &tables, &by).await?;
+    }
+    applier.apply(batch).await
+}
+
+async fn exchange(
+    region: &Region,
+    applier: &mut Applier<'_>,
+    stream: &mut Stream,
+    inbox: &mut Inbox,
     questions: &Questions,
 ) -> Result<Infallible, Error> {
     let failed = Error::peer(&questions.address);
-    let (mut inbox, mut feedback, begun) = (Inbox::default(), Feedback::default(), Instant::now());
+    let (mut feedback, begun) = (Feedback::default(), Instant::now());
     let (mut heard, mut next_batch) = (begun, begun);
+    let mut closed = std::pin::pin!(questions.closed());
     let mut ticks = interval(FEEDBACK_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             biased;
             _ = ticks.tick() => {
-                if heard.elapsed() > SILENCE_MAX {
+                questions.note_heard(stream.heard());
+                if heard.max(stream.heard()).elapsed() > SILENCE_MAX {
                     return Err(failed(quorate_logical::Error::Silent(SILENCE_MAX)));
                 }
                 if inbox.whole.is_empty() && inbox.end > applier.applied() {
@@ -43,24 +106,19 @@ pub(crate) async fn receive(
                 stream.confirm(feedback.confirmed).await.map_err(&failed)?;
                 continue;
             }
+            closed = &mut closed => return Err(closed),
             event = stream.receive(), if !inbox.is_full() => {
                 inbox.add(event.map_err(&failed)?, &region.home.spool_dir)?;
             }
             () = sleep_until(next_batch), if !inbox.whole.is_empty() => {
                 next_batch = Instant::now() + BATCH_EVERY;
-                let Described { tables, by } = std::mem::take(&mut inbox.described);
-                let mut batch = inbox.lend();
+                let (mut batch, described) = (inbox.lend(), std::mem::take(&mut inbox.described));
                 let sizes: Vec<_> = batch.iter().map(|one| one.spool.bytes()).collect();
-                let applying = async {
-                    // The types of whole schemas are equal under equal schema changes.
-                    if !tables.is_empty() && applier.changes() == 0 && !questions.has_schemas().await? {
-                        questions.check_types(&mut applier.db, &tables, &by).await?;
-                    }
-                    applier.apply(&mut batch).await
-                };
-                let reader = (&mut stream, &mut inbox, region.home.spool_dir.as_path());
-                let done = read_during(reader, feedback.confirmed, applying, &failed).await?;
-                inbox.take_back(batch, &sizes[..done]);
+                let applying = apply(applier, &mut batch, described, questions);
+                let reader = (&mut *stream, &mut *inbox, region.home.spool_dir.as_path());
+                let (done, read) = read_during(reader, feedback.confirmed, applying, questions).await;
+                inbox.take_back(batch, &sizes[..done?]);
+                read?;
             }
         }
         heard = Instant::now();
@@ -72,22 +130,25 @@ pub(crate) async fn receive(
 
 /// Reads ahead while the applier works, so that the peer decodes meanwhile. It also repeats the last
 /// feedback: otherwise the peer would end the stream after its `wal_sender_timeout`, and decode a large
-/// transaction again.
+/// transaction again. Returns the results of the work and of the reading.
 async fn read_during<T>(
     (stream, inbox, dir): (&mut Stream, &mut Inbox, &Path),
     confirmed: Lsn,
     work: impl Future<Output = Result<T, Error>>,
-    failed: &impl Fn(quorate_logical::Error) -> Error,
-) -> Result<T, Error> {
-    let mut work = Box::pin(work);
+    questions: &Questions,
+) -> (Result<T, Error>, Result<(), Error>) {
+    let (mut work, failed) = (Box::pin(work), &Error::peer(&questions.address));
     let mut ticks = interval_at(Instant::now() + FEEDBACK_EVERY, FEEDBACK_EVERY);
     // The work needs no stream, so it may finish first.
     let mut read = Ok(());
     loop {
         tokio::select! {
             biased;
-            done = &mut work => return read.and(done),
-            _ = ticks.tick() => drop(stream.confirm(confirmed).await),
+            done = &mut work => return (done, read),
+            _ = ticks.tick() => {
+                questions.note_heard(stream.heard());
+                drop(stream.confirm(confirmed).await);
+            }
             result = inbox.fill(stream, dir, failed), if read.is_ok() && !inbox.is_full() => read = result,
         }
     }
@@ -107,8 +168,8 @@ struct Inbox {
     is_foreign: Option<bool>,
     /// The position before which all transactions have arrived.
     end: Lsn,
-    /// The ID of the transaction that has begun last.
-    id: u32,
+    /// The transaction that has begun, and has not ended.
+    begin: Option<Begin>,
     described: Described,
 }
 
@@ -132,10 +193,10 @@ impl Inbox {
             }
         };
         match parse(&data)? {
-            Message::Begin(begin) => (self.is_foreign, self.id) = (Some(false), begin.id),
+            Message::Begin(begin) => (self.is_foreign, self.begin) = (Some(false), Some(begin)),
             Message::Origin => self.is_foreign = Some(true),
             Message::Commit(commit) => {
-                self.end = commit.end;
+                (self.end, self.begin) = (commit.end, None);
                 if self.is_foreign.take() == Some(false) {
                     self.bytes += self.next.bytes();
                     self.whole.push(Transaction { spool: std::mem::take(&mut self.next), commit });
@@ -145,7 +206,7 @@ impl Inbox {
             Message::Relation(table) => {
                 if table.schema != "quorate" {
                     self.described.tables.push(format!("{}.{}", table.schema, table.name));
-                    self.described.by.push(self.id.to_string());
+                    self.described.by.extend(self.begin.map(|begin| begin.id.to_string()));
                 }
                 self.next.push(&data, dir)?;
             }
@@ -166,6 +227,14 @@ impl Inbox {
             self.add(stream.receive().await.map_err(failed)?, dir)?;
         }
         Ok(())
+    }
+
+    /// Whether a new stream would have to send much again. That excludes an inbox whose batch has
+    /// failed, because the transactions after that batch must not be applied.
+    fn is_worth_keeping(&self) -> bool {
+        let mut spools = self.whole.iter().map(|one| &one.spool).chain([&self.next]);
+        self.lent == 0
+            && (self.is_foreign == Some(true) || spools.any(|spool| spool.in_memory().is_none()))
     }
 
     /// Whether it has one batch, and while the applier works a second one.

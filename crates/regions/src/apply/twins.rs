@@ -9,7 +9,9 @@ use quorate_logical::Connection;
 
 use super::conflicts::Record;
 use super::keys::Locked;
+use super::parts;
 use crate::Error;
+use crate::rules::merge::Arrival;
 use crate::rules::{Row, State, Version, unique};
 use crate::schema::{Key, Table, key_json};
 
@@ -103,5 +105,8 @@ async fn bury(
             Record::new("discarded", true, Because::new("parked", why), &locked.state, &tombstone);
         record.insert(db, locked.table, &locked.key).await?;
     }
-    locked.store(db, &tombstone).await
+    match locked.table.rule.merge.is_empty() {
+        true => locked.store(db, &tombstone).await,
+        false => parts::store(db, locked, tombstone, Vec::new(), Arrival::Stream).await,
+    }
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_core::Lsn;
 use quorate_core::because::list;
@@ -15,9 +16,9 @@ use tokio::time::{Instant, sleep};
 
 use super::Member;
 use super::catch_up::catch_up;
-use crate::apply::{self, Applier, KnownRules};
+use crate::apply::{self, Applier, KnownRules, Partial};
 use crate::home::{Admin, json};
-use crate::limits::TICK;
+use crate::limits::{SILENCE_DOUBTED, SILENCE_SHOWN, TICK};
 use crate::questions::{Questions, Source};
 use crate::region::micros;
 use crate::schema::{PUBLICATION, types};
@@ -65,25 +66,34 @@ struct Link<'a> {
 
 /// Follows a peer until the task is aborted.
 pub(super) async fn follow(region: Arc<Region>, peer: Member) {
+    let mut partial = None;
     loop {
-        let Err(error) = Box::pin(attempt(&region, &peer)).await;
-        let problem = Some(error.to_string());
-        report(&region, &peer, |stream| {
-            if stream.problem != problem {
-                tracing::warn!(region = peer.name, %error, "cannot apply another region's changes: trying again");
-            }
-            stream.problem = problem;
-        });
+        let Err(error) = Box::pin(attempt(&region, &peer, &mut partial)).await;
+        report_problem(&region, &peer, &error);
         region.note(&upkeep::compare_task(&peer.name), None);
         sleep(TICK / 2).await;
     }
+}
+
+fn report_problem(region: &Region, peer: &Member, error: &Error) {
+    let problem = Some(error.to_string());
+    report(region, peer, |stream| {
+        if stream.problem != problem {
+            tracing::warn!(region = peer.name, %error, "cannot apply another region's changes: trying again");
+        }
+        stream.problem = problem;
+    });
 }
 
 fn report(region: &Region, peer: &Member, change: impl FnOnce(&mut PeerReport)) {
     region.shared().report.peers.get_mut(&peer.name).map(change);
 }
 
-async fn attempt(region: &Region, peer: &Member) -> Result<Infallible, Error> {
+async fn attempt(
+    region: &Region,
+    peer: &Member,
+    partial: &mut Option<Partial>,
+) -> Result<Infallible, Error> {
     check_own(region)?;
     let rules = region.own().rules;
     let (source, connection) = reach(region, &peer.name, &peer.gateways).await?;
@@ -97,22 +107,89 @@ async fn attempt(region: &Region, peer: &Member) -> Result<Infallible, Error> {
         rules,
         admin: None,
     };
-    let (applier, stream) = Box::pin(link.start()).await?;
+    let mut lost = Box::pin(watch_silence(region, peer, &source, &questions));
+    let started = tokio::select! {
+        started = Box::pin(link.start(partial)) => started?,
+        lost = &mut lost => return Err(lost),
+    };
     let polling = async {
         loop {
             sleep(TICK).await;
             // A stream that fails at once keeps its problem.
             report(region, peer, |stream| stream.problem = None);
-            check_own(region)?;
-            link.hello(false).await?;
+            if let Err(error) = link.hello(false).await {
+                return error;
+            }
         }
     };
-    let task = upkeep::compare_task(&peer.name);
-    tokio::select! {
-        failed = Box::pin(apply::receive(region, applier, stream, &questions)) => failed,
+    let stopped = async {
+        loop {
+            sleep(TICK).await;
+            check_own(region)?;
+        }
+    };
+    let (task, mut stopped) = (upkeep::compare_task(&peer.name), Box::pin(stopped));
+    let mut receiving = Box::pin(apply::receive(region, started, &questions, partial));
+    let error = tokio::select! {
+        failed = &mut receiving => return failed,
+        stopped = &mut stopped => return stopped,
         failed = polling => failed,
+        lost = lost => lost,
         never = region.keep(&task, || upkeep::compare(region, &source)) => match never {},
         never = Box::pin(upkeep::watch_definitions(region, &source)) => match never {},
+    };
+    if error.is_interruption() {
+        // The applier finishes what has arrived.
+        report_problem(region, peer, &error);
+        questions.close();
+        tokio::select! {
+            _closed = receiving => {}
+            stopped = stopped => return stopped,
+        }
+    }
+    Err(error)
+}
+
+/// Reports a peer's silence, and returns once the connections are lost. A stalled line is no reason to
+/// end them, because no new connection would do better.
+async fn watch_silence(
+    region: &Region,
+    peer: &Member,
+    source: &Source,
+    questions: &Questions,
+) -> Error {
+    let silent = || Error::peer(&source.address)(quorate_logical::Error::Silent(SILENCE_SHOWN));
+    let silence = async |least| loop {
+        sleep(TICK / 4).await;
+        if let Some(since) = questions.silent_since().filter(|since| since.elapsed() >= least) {
+            return since;
+        }
+    };
+    let showing = async {
+        loop {
+            silence(SILENCE_SHOWN).await;
+            report_problem(region, peer, &silent());
+        }
+    };
+    let probing = async {
+        loop {
+            let since = silence(SILENCE_DOUBTED).await;
+            if connect(&peer.gateways, &source.login).await.is_err() {
+                continue;
+            }
+            // After a stall, TCP may wait as long again before it repeats a packet.
+            let until = Instant::now() + since.elapsed();
+            while questions.silent_since() == Some(since) {
+                if Instant::now() >= until {
+                    return silent();
+                }
+                sleep(TICK / 4).await;
+            }
+        }
+    };
+    tokio::select! {
+        never = showing => never,
+        lost = probing => lost,
     }
 }
 
@@ -126,6 +203,12 @@ fn check_own(region: &Region) -> Result<(), Error> {
         ));
     }
     Ok(())
+}
+
+/// The former stream has not ended yet.
+fn is_slot_in_use(error: &Error) -> bool {
+    use quorate_logical::Error::Server;
+    matches!(error, Error::Peer { source: Server { code, .. }, .. } if code == "55006")
 }
 
 /// Logs in at a peer.
@@ -167,7 +250,10 @@ async fn connect(gateways: &[String], login: &Login) -> Result<(String, Connecti
 
 impl<'a> Link<'a> {
     /// Closes what the stream cannot bring, or schedules that, and starts the stream.
-    async fn start(&mut self) -> Result<(Applier<'a>, Stream), Error> {
+    async fn start(
+        &mut self,
+        partial: &mut Option<Partial>,
+    ) -> Result<(Applier<'a>, Stream), Error> {
         let (region, source, name) = (self.region, self.source, &self.peer.name);
         let hello = self.wait_for_slot().await?;
         let rules = KnownRules { digest: hello.rules.clone(), at: hello.now };
@@ -177,7 +263,7 @@ impl<'a> Link<'a> {
             upkeep::agree(&mut applier.db, self.questions).await?;
         }
         let slot_made = hello.slot_made;
-        applier.use_slot(slot_made.unwrap_or_default()).await?;
+        applier.use_slot(slot_made).await?;
         let must_load = !bulk::due(&mut applier.db).await?.is_empty();
         if hello.stage == RegionStage::Joining && must_load {
             return Err(Error::Refused(format!("{name} is still joining")));
@@ -192,7 +278,10 @@ impl<'a> Link<'a> {
             bulk::load_all(region, source, self.questions).await?;
         }
         let (slot, from) = (slot_of(&region.home.region), applier.applied());
-        let stream = Stream::start(&source.address, &source.login, &slot, PUBLICATION, from).await;
+        partial.take_if(|it| !it.follows(from, slot_made) || hello.begins_after(from));
+        self.complete(partial, &slot).await?;
+        let next = partial.as_ref().and_then(Partial::end).unwrap_or(from);
+        let stream = Stream::start(&source.address, &source.login, &slot, PUBLICATION, next).await;
         let stream = stream.map_err(Error::peer(&source.address))?;
 
         // Only this stream moves the slot now. A slot that begins too late is a new one.
@@ -213,6 +302,36 @@ impl<'a> Link<'a> {
         }
         tracing::info!(region = name, %from, "receiving another region's changes");
         Ok((applier, stream))
+    }
+
+    /// Fetches the rest of an interrupted transaction, or else leaves all of it to the stream.
+    async fn complete(&self, partial: &mut Option<Partial>, slot: &str) -> Result<(), Error> {
+        let Some(begun) = partial else { return Ok(()) };
+        report(self.region, self.peer, |stream| stream.problem = None);
+        let is_done = AtomicBool::new(false);
+        let fetching = async {
+            let dir = &self.region.home.spool_dir;
+            let fetched = begun.complete((self.source, self.questions), slot, dir).await;
+            is_done.store(true, Ordering::Relaxed);
+            match fetched {
+                Err(error) if error.is_interruption() || is_slot_in_use(&error) => Err(error),
+                fetched => Ok(fetched.err()),
+            }
+        };
+        // The peer is silent while it decodes, so only questions show that it is still there.
+        let asking = async {
+            while !is_done.load(Ordering::Relaxed) {
+                check_own(self.region)?;
+                self.questions.rows("SELECT", &[]).await?;
+                sleep(TICK / 4).await;
+            }
+            Ok(())
+        };
+        if let (Some(error), ()) = tokio::try_join!(fetching, asking)? {
+            tracing::warn!(region = self.peer.name, %error, "cannot continue a large transaction, so it travels again");
+            *partial = None;
+        }
+        Ok(())
     }
 
     /// A joining peer creates the slot once it has loaded its tables, which is no problem to report.

@@ -39,7 +39,8 @@ pub fn decide(change: &Change, local: &State, merged: &[usize]) -> Decision {
     let is_expected = applies && is_local(old);
     // A copy has brought this change, or a later one of the same region.
     let is_repeated = local.version.region == new.version.region && local.version >= new.version;
-    let is_merged = !merged.is_empty() && local.row.is_some() && is_local(&new.row);
+    // Both regions have made the same change, so it does not matter which one wins.
+    let is_equal = is_local(&new.row);
     let is_known = local.version != Version::default();
     let kind = match (old.is_some(), new.row.is_some(), local.row.is_some()) {
         (false, _, true) => "insert_exists",
@@ -50,7 +51,7 @@ pub fn decide(change: &Change, local: &State, merged: &[usize]) -> Decision {
         (true, false, true) => "delete_origin_differs",
         (true, false, false) => "delete_missing",
     };
-    Decision { applies, conflict: (!is_expected && !is_repeated && !is_merged).then_some(kind) }
+    Decision { applies, conflict: (!is_expected && !is_repeated && !is_equal).then_some(kind) }
 }
 
 /// The regions of a repair.
@@ -139,6 +140,14 @@ mod tests {
     fn a_change_of_the_expected_row_is_no_conflict() {
         for local in [state(0, "", "1"), state(20, "a", "1"), state(21, "b", "1")] {
             assert_eq!(check("1", state(21, "b", "2"), local, &[]), (true, None));
+        }
+    }
+
+    #[test]
+    fn equal_changes_are_no_conflict() {
+        for (old, new) in [("", "1"), ("1", "2"), ("1", "")] {
+            assert_eq!(check(old, state(21, "b", new), state(22, "a", new), &[]), (false, None));
+            assert_eq!(check(old, state(23, "b", new), state(22, "a", new), &[]), (true, None));
         }
     }
 

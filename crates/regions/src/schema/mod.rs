@@ -1,5 +1,6 @@
 //! Quorate's objects in the database of a region, and the exchanged tables.
 
+pub(crate) mod dissolve;
 mod enrol;
 mod functions;
 mod migrations;

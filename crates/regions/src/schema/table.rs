@@ -119,7 +119,11 @@ impl Table {
     }
 
     /// The places of the key's columns whose values mean nothing: serial numbers and UUIDs.
+    /// Rows with merged columns are never twins, because each has counted changes of its own.
     fn meaningless(&self) -> Vec<usize> {
+        if !self.rule.merge.is_empty() {
+            return Vec::new();
+        }
         let is_generated = |column: &Column| column.is_serial || column.type_name == "uuid";
         self.key_places().filter(|at| is_generated(&self.columns[*at])).collect()
     }

@@ -7,8 +7,10 @@ use std::collections::BTreeSet;
 
 use postgres_protocol::escape::escape_identifier;
 use quorate_logical::{Connection, copy_cursor};
+use tokio::time::{Instant, sleep};
 
 use crate::home::{ANCIENT, json};
+use crate::limits::{SILENCE_MAX, TICK};
 use crate::questions::{Questions, Source};
 use crate::schema::Table;
 use crate::{Error, Region};
@@ -20,6 +22,13 @@ const DUE: &str = "
     SELECT to_json(ARRAY(SELECT e.name FROM quorate.exchanged e, quorate.home
         WHERE stage = 'joining' AND relid NOT IN (SELECT relid FROM quorate.loaded) ORDER BY 1))";
 
+const KEYED: &str = "
+    SELECT to_json(ARRAY(SELECT name FROM quorate.exchanged WHERE states_sql <> ''
+        AND relid NOT IN (SELECT relid FROM quorate.loaded)))";
+
+/// Identifies a server's process, and so its history.
+const SERVER: &str = "SELECT to_json(pg_postmaster_start_time()::text)";
+
 const RECORD: &str = "
     INSERT INTO quorate.loaded SELECT relid, $2 FROM quorate.exchanged WHERE name = $1
     ON CONFLICT (relid) DO UPDATE SET since = excluded.since";
@@ -29,8 +38,9 @@ pub(crate) async fn due(db: &mut Connection) -> Result<Vec<String>, Error> {
     json(db, DUE, &[]).await
 }
 
-/// Loads these tables from a peer. A table that cannot be loaded is left to the copy. No migration runs
-/// during a join, so a schema change meanwhile leaves the rows as they are.
+/// Loads these tables from a peer. A table that cannot be loaded is left to the copy, and so is the rest
+/// of a table whose connection fails: the copy goes chunk by chunk, and skips the equal ones. No
+/// migration runs during a join, so a schema change meanwhile leaves the rows as they are.
 pub(crate) async fn load_all(
     region: &Region,
     source: &Source,
@@ -39,6 +49,11 @@ pub(crate) async fn load_all(
     let mut repairs = region.repairs.lock().await;
     let mut db = region.repair_session(&mut repairs).await?;
     let mut connection = source.connect().await?;
+    let server: String = source.ask(&mut connection, SERVER, &[]).await?;
+    let keyed: Vec<String> = json(&mut db, KEYED, &[]).await?;
+    for name in source.empty_tables(&mut connection, &keyed).await? {
+        record(&mut db, &name, None).await?;
+    }
     for name in due(&mut db).await? {
         let Some(table) = Table::find(&mut db, &name).await? else { continue };
         let mut is_loaded = false;
@@ -47,10 +62,23 @@ pub(crate) async fn load_all(
         if source.is_upgraded && suits(&mut db, &table).await? {
             db.batch("SAVEPOINT load").await?;
             db.query("SELECT quorate.suspend_indexes($1)", &[Some(&name)]).await?;
-            source.run(&mut connection, "BEGIN").await?;
+            let failed = Error::peer(&source.address);
+            connection.defer("BEGIN", &[]).await.map_err(&failed)?;
             let mut loaded = load(region, (source, &mut connection), &mut db, &table).await;
-            if matches!(loaded, Ok(_) | Err(Error::Sql { .. })) {
-                source.run(&mut connection, "COMMIT").await?;
+            match &loaded {
+                Ok(_) | Err(Error::Sql { .. }) => {
+                    let committed = connection.query("COMMIT", &[]).await.map_err(&failed);
+                    loaded = committed.and(loaded);
+                }
+                Err(_) => {}
+            }
+            if let Err(error) = &loaded
+                && error.is_interruption()
+                && !suits(&mut db, &table).await?
+            {
+                build_indexes(region, &mut db, &name, false).await?;
+                keep_beginning(region, (source, &server), &mut db, &name).await?;
+                return loaded.map(drop);
             }
             if let Ok(has_all_rows) = loaded {
                 loaded = build_indexes(region, &mut db, &name, has_all_rows).await.and(loaded);
@@ -67,6 +95,36 @@ pub(crate) async fn load_all(
     }
     *repairs = Some(db);
     Ok(())
+}
+
+/// Commits the rows of an interrupted load, once a new connection has done what the end of a load does.
+/// After a failover, the peer may have lost some of the rows, so the load begins anew.
+async fn keep_beginning(
+    region: &Region,
+    (source, server): (&Source, &str),
+    db: &mut Connection,
+    name: &str,
+) -> Result<(), Error> {
+    let _shown = Finishing::show(region, format!("waiting for {} to continue {name}", source.peer));
+    let until = Instant::now() + SILENCE_MAX;
+    loop {
+        let checked = async {
+            let questions = Questions::new(&source.peer, &source.address, source.connect().await?);
+            if questions.ask::<String>(SERVER, &[]).await? != server {
+                let why = format!("{} has restarted its writer during a copy", source.peer);
+                return Err(Error::Refused(why));
+            }
+            // Its commit waits until a standby has all that the load has read.
+            questions.rows("SELECT quorate.open_rows($1)", &[Some(name)]).await?;
+            questions.check_types(db, &[name.to_owned()], &[]).await
+        };
+        match checked.await {
+            Err(error) if error.is_interruption() && Instant::now() < until => sleep(TICK).await,
+            checked => break checked?,
+        }
+    }
+    record(db, name, None).await?;
+    Ok(db.batch("COMMIT").await?)
 }
 
 /// Builds the indexes and the statistics of a table that has just got its rows. See
@@ -144,6 +202,7 @@ pub(crate) async fn load(
         let copied = copy_cursor((connection, CURSOR), (db, &copy), progress).await;
         copied.map_err(Error::of_copy(&source.address))?;
     }
-    source.run(connection, &format!("CLOSE {CURSOR}")).await?;
+    let close = format!("CLOSE {CURSOR}");
+    connection.defer(&close, &[]).await.map_err(Error::peer(&source.address))?;
     Ok(has_columns && is_complete)
 }

@@ -8,7 +8,7 @@
 
 use std::convert::Infallible;
 
-use quorate_logical::Connection;
+use quorate_logical::{Connection, literal};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
@@ -69,10 +69,12 @@ pub(crate) async fn compare(region: &Region, source: &Source) -> Result<Infallib
     let peer = source.peer.as_str();
     let mut db = region.home.session(&format!("compare {peer}")).await?;
     let mut reader = Reader::new(region, source);
-    let mut check = None::<Check>;
+    let (mut check, mut sifted) = (None::<Check>, 0);
     loop {
         let due: Due = json(&mut db, DUE, &[Some(peer)]).await?;
-        if let Some(due) = due.copy {
+        if due.copy.as_ref().is_some_and(|(id, ..)| *id > sifted) {
+            sifted = skip_empty_tables(&mut reader, &mut db, peer, sifted).await?;
+        } else if let Some(due) = due.copy {
             copy(&mut reader, &mut db, due).await?;
         } else if due.is_asked || due.is_due && check.is_none() {
             let begin = "UPDATE quorate.progress SET compare_at = now() WHERE region = $1
@@ -146,6 +148,31 @@ impl Check {
         }
         Ok(())
     }
+}
+
+/// Ends the copies after the ID `sifted` that have nothing to copy, with one question for all of them.
+/// Returns the last ID that it has considered.
+async fn skip_empty_tables(
+    reader: &mut Reader<'_>,
+    db: &mut Connection,
+    peer: &str,
+    sifted: i64,
+) -> Result<i64, Error> {
+    let new = "
+        SELECT json_build_array(coalesce(max(c.id), $2), coalesce(json_agg(table_name) FILTER (WHERE states_sql <> ''), '[]'))
+        FROM quorate.copy c LEFT JOIN quorate.exchanged e ON e.name = table_name WHERE region = $1 AND c.id > $2";
+    let (last, tables): (i64, Vec<String>) =
+        json(db, new, &[Some(peer), Some(&sifted.to_string())]).await?;
+    let Some(empty) = reader.empty_tables(db, &tables).await? else {
+        sleep(TICK / 4).await;
+        return Ok(sifted);
+    };
+    let end =
+        "DELETE FROM quorate.copy WHERE region = $1 AND id <= $2 AND table_name = ANY ($3::text[])";
+    let empty = literal::array(empty.iter().map(|name| Some(name.as_str())));
+    db.defer(end, &[Some(peer), Some(&last.to_string()), Some(&empty)]).await?;
+    db.query(FORGET_LOADS, &[]).await?;
+    Ok(last)
 }
 
 /// Copies the next chunk of a table, or waits a moment.

@@ -1,10 +1,10 @@
-//! Lists the rows of `quorate.conflict` for operators.
+//! Lists the rows of `quorate.conflict` for operators, and removes old ones.
 
 pub use quorate_api::regions::{Conflict, ConflictFilter};
 
 use crate::Error;
 use crate::home::Admin;
-use crate::limits::CONFLICTS_MAX;
+use crate::limits::{CONFLICTS_MAX, EXPIRE_CONFLICTS};
 
 /// Rows are cut to keep the answer small. The table has them whole.
 const LIST: &str = "
@@ -17,6 +17,16 @@ const LIST: &str = "
           ORDER BY id DESC LIMIT $3) c";
 
 impl Admin {
+    /// Deletes the decided conflicts that are older than so many days.
+    pub(super) async fn expire_conflicts(&self, days: u16) -> Result<(), Error> {
+        let sql = "DELETE FROM quorate.conflict WHERE id = ANY (ARRAY(
+            SELECT id FROM quorate.conflict WHERE state = 'decided' AND at < now() - make_interval(days => $1)
+            LIMIT $2 FOR UPDATE SKIP LOCKED))";
+        let (days, most) = (i32::from(days), i64::from(EXPIRE_CONFLICTS));
+        while self.0.execute(sql, &[&days, &most]).await? == u64::from(EXPIRE_CONFLICTS) {}
+        Ok(())
+    }
+
     /// The selected conflicts, the oldest first.
     ///
     /// # Errors

@@ -178,7 +178,8 @@ impl Region {
                 _ => None,
             });
         }
-        let parked = "a migration cannot see the parked rows: see `quorate region parked`";
+        let parked = "a migration cannot see the parked rows: `quorate region parked` lists them, and \
+                      says how to make them visible";
         obstacles.extend((report.parked > 0).then(|| parked.to_owned()));
         obstacles.extend(view.open.map(|_| "another migration is under way".to_owned()));
         Ok(obstacles)

@@ -169,6 +169,9 @@ async fn keep_counts(region: &Region) -> Result<Infallible, Error> {
     let admin = region.home.admin().await?;
     loop {
         let begun = Instant::now();
+        if let Some(days) = region.cluster.spec().keep_conflicts_days {
+            admin.expire_conflicts(days.get()).await?;
+        }
         region.count(&admin).await?;
         region.note(COUNTS, None);
         rest(begun, TICK).await;

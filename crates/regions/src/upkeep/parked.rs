@@ -1,6 +1,8 @@
 //! Lists, retries and discards parked rows for operators.
 
+use quorate_api::regions::KEEP_BOTH;
 pub use quorate_api::regions::ParkedRow;
+use quorate_core::because::list;
 
 use crate::apply::keys::Locked;
 use crate::apply::{begin_turn, twins};
@@ -14,6 +16,9 @@ use crate::{Error, Home, Region};
 const KEYED: &str = r#"
     SELECT p.*, to_jsonb(ARRAY(SELECT p."row" ->> k FROM unnest(quorate.key(relid)) k)) AS key
     FROM quorate.parked_rows() p JOIN quorate.exchanged e ON e.name = table_name"#;
+
+const REFERRING: &str =
+    "SELECT to_json(ARRAY(SELECT quorate.referring_tables($1, $2::text::jsonb)))";
 
 impl Admin {
     /// The first [`PARKED_MAX`] parked rows of one table, or of all.
@@ -54,7 +59,8 @@ pub async fn discard(home: &Home, name: &str, key: Key) -> Result<(), Error> {
     db.batch("SET LOCAL synchronous_commit = on").await?;
     let sql =
         format!("SELECT to_json(because) FROM ({KEYED}) p WHERE table_name = $1 AND key = $2");
-    let because: Option<String> = json(&mut db, &sql, &[Some(name), Some(&key_json(&key))]).await?;
+    let key_text = key_json(&key);
+    let because: Option<String> = json(&mut db, &sql, &[Some(name), Some(&key_text)]).await?;
     let absent = || {
         Error::Refused(format!(
             "table {name} has no parked row with this key: see `quorate region parked`"
@@ -71,6 +77,14 @@ pub async fn discard(home: &Home, name: &str, key: Key) -> Result<(), Error> {
     let locked = Locked::new(&mut db, &table, key).await?;
     if !locked.is_only_parked() {
         return Err(absent());
+    }
+    let referring: Vec<String> = json(&mut db, REFERRING, &[Some(name), Some(&key_text)]).await?;
+    if !referring.is_empty() {
+        return Err(Error::Refused(format!(
+            "rows of {} refer to the parked row, and would lose their parent. Delete them, or let \
+             them refer to the visible row. Or keep both rows: {KEEP_BOTH}",
+            list(referring)
+        )));
     }
     twins::discard(&mut db, locked, "an operator has discarded the parked row").await?;
     Ok(db.batch("COMMIT").await?)

@@ -108,6 +108,20 @@ impl<'a> Reader<'a> {
         Ok(done)
     }
 
+    /// Those of these tables, which must have a key, in which the peer has nothing to copy.
+    pub(super) async fn empty_tables(
+        &mut self,
+        own: &mut Connection,
+        tables: &[String],
+    ) -> Result<Option<Vec<String>>, Error> {
+        if !self.shares_schemas(own).await? {
+            return Ok(None);
+        }
+        let source = self.source;
+        let empty = source.empty_tables(self.connection().await?, tables).await?;
+        Ok(self.shares_schemas(own).await?.then_some(empty))
+    }
+
     /// Whether both regions have the same schema changes. While the lock of repairs is held, this stays
     /// so here, but the peer may go on: a repair asks again after it has read.
     async fn shares_schemas(&mut self, db: &mut Connection) -> Result<bool, Error> {

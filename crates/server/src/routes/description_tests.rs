@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::web::client::Ask;
 
 fn description() -> Value {
-    json!(super::endpoints(crate::subsystems::routes()).description())
+    json!(super::endpoints(crate::subsystems::routes(crate::operating::subsystems())).description())
 }
 
 fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {

@@ -16,6 +16,7 @@ use quorate_agent::Agent;
 use quorate_api::status::ClusterStatus;
 use quorate_api::tables::{AREA, NODE_PROBLEM, NODE_SILENT, Status};
 use quorate_core::finding::Finding;
+use quorate_core::slowness::RoundTrips;
 use quorate_core::state::{Change, State};
 use quorate_core::tables::TablesChange;
 use quorate_core::{Answer, NodeId};
@@ -242,7 +243,13 @@ impl Cluster for Tables {
 
     fn is_alive(&self, node: NodeId) -> bool {
         let silence = self.agent.node.parts.health.silence_of(node);
-        node == self.agent.node.parts.me || silence.is_some_and(|silence| silence < SILENCE_MAX)
+        // A heartbeat waits behind the items on a full line.
+        let most = SILENCE_MAX + self.agent.node.slowness().round_trip;
+        node == self.agent.node.parts.me || silence.is_some_and(|silence| silence < most)
+    }
+
+    fn round_trips(&self) -> RoundTrips {
+        self.agent.node.with_view(RoundTrips::of)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::ops::Bound;
 
 use futures_util::future::try_join_all;
-use quorate_core::tables::PARTITIONS;
+use quorate_core::tables::{PARTITIONS, Table};
 use quorate_dynamodb::{Error, Json, Page, Query, Reading};
 
 use super::{Service, Target};
@@ -60,7 +60,8 @@ impl Service {
         if from.as_ref().is_some_and(|key| !is_ours(&key.range().partition)) {
             return Err(Error::validation("ExclusiveStartKey belongs to another Segment"));
         }
-        let (mut page, mut width) = (Page::new(reading, &target.schema), 1);
+        let (expected, most) = self.widths(&target.table, reading.limit);
+        let (mut page, mut width) = (Page::new(reading, &target.schema), expected);
         while !page.is_full() {
             let segments = (0..=u8::MAX).filter(is_ours).map(|p| Segment::new(&target.table, p));
             let spans = segments
@@ -71,7 +72,7 @@ impl Service {
             }
             let answers =
                 try_join_all(spans.iter().map(|s| self.read(target, s, false, reading))).await?;
-            width = limits::SCAN_WIDTH_MAX.min(2 * width);
+            width = (2 * width).clamp(expected, most);
             for (records, (_, end)) in answers.into_iter().zip(spans) {
                 if let Some(until) = self.fill(&mut page, records)? {
                     (from, width) = (Some(until.successor()), 1);
@@ -81,6 +82,19 @@ impl Service {
             }
         }
         Ok(page.finish())
+    }
+
+    /// How many partitions to read at the same time: as many as probably fill a page of `limit`
+    /// items, and at most.
+    pub(super) fn widths(&self, table: &Table, limit: Option<usize>) -> (usize, usize) {
+        let (items, bytes) = self.upkeep.size(table);
+        let is_small = bytes <= (limits::SCAN_WIDTH_MAX * limits::PAGE_BYTES_MAX) as u64;
+        let most = if is_small { PARTITIONS } else { limits::SCAN_WIDTH_MAX };
+        let share = |wanted: usize, all: u64| {
+            wanted.saturating_mul(PARTITIONS).div_ceil(all.max(1) as usize)
+        };
+        let for_items = limit.map_or(PARTITIONS, |limit| share(limit, items));
+        (share(limits::PAGE_BYTES_MAX, bytes).min(for_items).clamp(1, most), most)
     }
 
     async fn read(

@@ -30,14 +30,27 @@ impl Service {
         let table = &Table { r, w: table.w.min(table.majority()), ..table.clone() };
         let start = |partition| Segment::new(table, partition).bucket(0);
         let from = Key(from.into()).max(start(0));
-        let (range, to) = (from.range(), from.segment().bucket(BUCKETS));
-        let span = Span::Between { from, to, reverse: false, limit: limits::PAGE_ITEMS_MAX };
-        let page = patiently(|| self.node.read(table, range, span.clone())).await?;
-        let live = page.records.iter().filter(|(_, record)| record.is_live());
-        let rows =
-            live.map(|(_, record)| row(record)).collect::<io::Result<_>>().map_err(damaged)?;
-        let next = page.until.map(|last| last.successor());
-        let next = next.or_else(|| range.partition.checked_add(1).map(start));
+        let partitions = (from.range().partition..=u8::MAX).take(self.widths(table, None).0);
+        let read = |partition| {
+            let from = from.clone().max(start(partition));
+            let (range, to) = (from.range(), from.segment().bucket(BUCKETS));
+            let span = Span::Between { from, to, reverse: false, limit: limits::PAGE_ITEMS_MAX };
+            async move {
+                let page = patiently(|| self.node.read(table, range, span.clone())).await?;
+                Ok::<_, Error>((partition, page))
+            }
+        };
+        let (mut rows, mut next) = (Vec::new(), None);
+        for (partition, page) in try_join_all(partitions.map(read)).await? {
+            for (_, record) in page.records.iter().filter(|(_, record)| record.is_live()) {
+                rows.push(row(record).map_err(damaged)?);
+            }
+            if let Some(last) = page.until {
+                next = Some(last.successor());
+                break;
+            }
+            next = partition.checked_add(1).map(start);
+        }
         Ok((rows, next.map(|key| key.0.into())))
     }
 

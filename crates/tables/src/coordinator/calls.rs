@@ -1,6 +1,7 @@
 //! Sends a request to several copies, and collects replies until there are enough.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_channel::mpsc;
 use futures_util::StreamExt;
@@ -11,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::Coordinator;
 use crate::limits;
 use crate::message::{Envelope, Reply, Request, Responder};
+use crate::model::nearness::nearest_first;
 
 /// Why an attempt failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,7 +71,7 @@ impl Calls {
 
 impl Coordinator {
     /// Collects `needed` answers from the copies that serve a range's reads. Asks only `needed`
-    /// copies, this node first. Asks the remaining copies too if a copy fails or is slow.
+    /// copies, the nearest ones. Asks the remaining copies too if a copy fails or is slow.
     pub(super) async fn gather<T>(
         &self,
         layout: &Layout,
@@ -81,9 +83,12 @@ impl Coordinator {
         let mut nodes = self.readers(layout, range);
         let mut spare = nodes.split_off(nodes.len().min(needed.into()));
         let (queue, mut calls) = Calls::new(layout, request, deadline);
+        let trips = self.round_trips();
+        let farthest = nodes.iter().map(|node| trips.between(self.me, *node)).max();
         self.send_to(nodes, &calls, &queue);
         let (mut queue, mut answers, mut miss) = (Some(queue), Vec::new(), Miss::TooFew);
-        calls.deadline = deadline.min(Instant::now() + limits::SPARE_AFTER);
+        calls.deadline =
+            deadline.min(Instant::now() + farthest.unwrap_or_default() + limits::SPARE_AFTER);
         while answers.len() < usize::from(needed) {
             match calls.next().await {
                 Some((_, Reply::Outdated(layout))) => return Err(Miss::Outdated(layout)),
@@ -105,12 +110,13 @@ impl Coordinator {
         Ok(answers)
     }
 
-    /// The nodes that serve a range's reads: this node first, unresponsive nodes last.
+    /// The nodes that serve a range's reads: the nearest first, unresponsive nodes last.
     fn readers(&self, layout: &Layout, range: Range) -> Vec<NodeId> {
         let places = layout.readers(range).iter().filter(|place| !place.lost);
-        let mut nodes: Vec<NodeId> = places.map(|place| place.node).collect();
-        // Each node prefers its successor by name, which spreads the load.
-        nodes.sort_by_cached_key(|node| (!self.is_alive(*node), *node < self.me, *node));
+        let (mut nodes, silent): (Vec<NodeId>, Vec<NodeId>) =
+            places.map(|place| place.node).partition(|node| self.is_alive(*node));
+        nearest_first(&self.round_trips(), self.me, &mut nodes);
+        nodes.extend(silent);
         nodes
     }
 
@@ -144,7 +150,28 @@ impl Coordinator {
         node: NodeId,
         request: Request,
     ) -> impl Future<Output = Reply> + use<> {
-        let mut calls = self.send(layout, [node], request, Instant::now() + limits::REQUEST_WITHIN);
+        self.call_within(limits::REQUEST_WITHIN, layout, node, request)
+    }
+
+    /// Like [`Self::call`], for a page that no client waits for. A page that is late must not
+    /// travel again, because the next one would be later still.
+    pub(crate) fn transfer(
+        &self,
+        layout: &Layout,
+        node: NodeId,
+        request: Request,
+    ) -> impl Future<Output = Reply> + use<> {
+        self.call_within(limits::BACKGROUND_WITHIN, layout, node, request)
+    }
+
+    pub(super) fn call_within(
+        &self,
+        time: Duration,
+        layout: &Layout,
+        node: NodeId,
+        request: Request,
+    ) -> impl Future<Output = Reply> + use<> {
+        let mut calls = self.send(layout, [node], request, Instant::now() + time);
         async move { calls.next().await.map_or(Reply::Lost, |(_, reply)| reply) }
     }
 

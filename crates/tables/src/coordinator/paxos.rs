@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_core::State;
 use quorate_core::tables::{Layout, Range, Step, majority};
 use quorate_dynamodb::{Action, Error, Item, Kind, ReturnValues, Value};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::calls::Miss;
 use super::{Coordinator, damaged, unavailable};
@@ -19,7 +19,7 @@ use crate::flaw::{self, Flaw};
 use crate::limits;
 use crate::message::{Change, Changed, Reply, Request};
 use crate::model::{
-    Key, Record, Register, Version, decode, encode, has_quorum, indexes, is_reader,
+    Key, Record, Register, Version, decode, encode, has_quorum, indexes, is_reader, nearness,
 };
 
 /// An accept round without a majority.
@@ -40,10 +40,13 @@ impl Coordinator {
         let layout = &state.tables.layout;
         let set = layout.readers(key.range());
         let places = set.iter().cycle().skip(key.bucket()).take(set.len());
-        let preferred = places.map(|place| place.node).find(|node| self.is_alive(*node));
+        let copies: Vec<_> = places.map(|it| it.node).filter(|it| self.is_alive(*it)).collect();
+        let needed = majority(key.range().n);
+        let preferred = nearness::coordinator(&self.round_trips(), &copies, needed);
         if let Some(node) = preferred.filter(|node| *node != self.me) {
             let request = Request::Change { key: key.clone(), change: Box::new(change.clone()) };
-            match self.call(layout, node, request).await {
+            let wait = limits::TURN_WITHIN + limits::REQUEST_WITHIN + limits::FORWARD_MARGIN;
+            match self.call_within(wait, layout, node, request).await {
                 Reply::Changed(result) => return *result,
                 Reply::NotSent => {}
                 _ if matches!(change, Change::Read) => {}
@@ -55,11 +58,11 @@ impl Coordinator {
 
     /// Coordinates the operation on this node.
     pub(crate) async fn agree(&self, key: &Key, change: &Change) -> Result<Changed, Error> {
-        // The deadline must pass before a node that forwarded the operation times out.
-        let deadline = Instant::now() + limits::REQUEST_WITHIN * 4 / 5;
         let too_few = || unavailable(majority(key.range().n), key.range().n);
         let lock = &self.item_locks[key.hash_with(&[]) as usize % limits::ITEM_LOCKS];
-        let _turn = timeout_at(deadline, lock.lock()).await.map_err(|_| busy())?;
+        let _turn = timeout(limits::TURN_WITHIN, lock.lock()).await.map_err(|_| busy())?;
+        // The wait does not count: an operation that runs out of time has an unknown outcome.
+        let deadline = Instant::now() + limits::REQUEST_WITHIN;
         for attempt in 0.. {
             let state = self.state();
             let miss = match self.attempt(&state, key, change, deadline).await {

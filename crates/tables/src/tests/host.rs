@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use quorate_core::slowness::RoundTrips;
 use quorate_core::tables::TablesChange;
 use quorate_core::{Change, NodeId, State};
 use tokio::sync::watch;
@@ -143,6 +144,10 @@ impl Cluster for Process {
 
     fn is_alive(&self, node: NodeId) -> bool {
         self.world.connects(self.me, node)
+    }
+
+    fn round_trips(&self) -> RoundTrips {
+        self.world.lock().round_trips.clone()
     }
 
     fn wall(&self) -> u64 {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use quorate_core::slowness::RoundTrips;
 use quorate_core::state::{Node as Member, NodeKind};
 use quorate_core::tables::Step;
 use quorate_core::{Answer, Change, Command, NodeId, State};
@@ -57,6 +58,8 @@ pub(super) struct Inner {
     pub(super) holds_steps: bool,
     /// Whether a member cannot read the newest storage format.
     pub(super) has_old_node: bool,
+    /// A message takes half of its round trip.
+    pub(super) round_trips: RoundTrips,
     state: Arc<State>,
     rule: Rule,
     held: Vec<(NodeId, NodeId, Arc<Envelope>, Responder)>,
@@ -86,6 +89,7 @@ pub(super) fn play<T>(seed: u64, flaw: Option<Flaw>, story: impl AsyncFnOnce(&Wo
             is_stormy: false,
             holds_steps: false,
             has_old_node: false,
+            round_trips: RoundTrips::default(),
             state: Arc::default(),
             rule: Arc::new(|_, _, _| Fate::Pass),
             held: Vec::new(),
@@ -305,6 +309,10 @@ impl World {
         };
         let storm =
             Some(self.lock()).filter(|inner| inner.is_stormy).map(|mut inner| storm(&mut inner));
+        let distance = self.lock().round_trips.between(from, to) / 2;
+        if !distance.is_zero() {
+            sleep(distance).await;
+        }
         if let Some((delay, _)) = storm {
             sleep(Duration::from_millis(delay)).await;
         }

@@ -73,6 +73,6 @@ impl Upkeep {
         let records = vec![(key.clone(), hint.record.clone())];
         let merge = Request::Merge { range, watermark: hint.watermark, records };
         self.node.is_alive(to)
-            && matches!(self.node.call(layout, to, merge).await, Reply::Merged { .. })
+            && matches!(self.node.transfer(layout, to, merge).await, Reply::Merged { .. })
     }
 }

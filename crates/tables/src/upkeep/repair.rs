@@ -80,7 +80,7 @@ impl Upkeep {
         }
         let summary = Some(ours.values().fold(0, |sum, hash| sum ^ hash));
         let Reply::Digests(theirs) =
-            self.node.call(layout, node, Request::Digests { ranges, summary }).await
+            self.node.transfer(layout, node, Request::Digests { ranges, summary }).await
         else {
             return None;
         };
@@ -104,7 +104,7 @@ impl Upkeep {
             let (began, requests) = (Instant::now(), self.requests.load(Ordering::Relaxed));
             let buckets = store.digests().hashes(since, segment);
             let Reply::Listing { hashes, next: after } =
-                self.node.call(layout, node, Request::Listing { from, buckets }).await
+                self.node.transfer(layout, node, Request::Listing { from, buckets }).await
             else {
                 return None;
             };
@@ -141,7 +141,7 @@ impl Upkeep {
         while let Some(range) = keys.first().map(Key::range) {
             let watermark = self.node.replica.store.copies().ranges.get(&range)?.watermark;
             let read = Request::Read { range, watermark, span: Span::Keys(keys.clone()) };
-            let Reply::Records(page) = self.node.call(layout, node, read).await else {
+            let Reply::Records(page) = self.node.transfer(layout, node, read).await else {
                 return None;
             };
             keys.retain(|key| page.until.as_ref().is_some_and(|until| key > until));

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use quorate_api::tables::{CANNOT_STORE, Progress, Report, Status};
 use quorate_core::NodeId;
 use quorate_core::because::list;
+use quorate_core::tables::Table;
 use tokio::time::sleep;
 
 use super::Upkeep;
@@ -61,6 +62,15 @@ impl Upkeep {
             }
         }
         status
+    }
+
+    /// A table's items and bytes, as the nodes have last reported them.
+    pub(crate) fn size(&self, table: &Table) -> (u64, u64) {
+        let facts = self.facts();
+        let stored = facts.reports.values().filter_map(|report| report.stored.get(&table.id));
+        let (items, bytes) = stored.fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
+        let copies = facts.reports.len().clamp(1, table.n.into()) as u64;
+        (items / copies, bytes / copies)
     }
 
     /// The nodes that answer, and whose stores have not failed.

@@ -40,6 +40,9 @@ pub enum Ask {
         number: u64,
         end: Report,
         needs: Option<Lsn>,
+        /// Whether the caller knows [`Reply::CompressedWal`].
+        #[serde(default)]
+        compressed: bool,
         #[serde(default)]
         system_id: Option<u64>,
     },
@@ -74,6 +77,8 @@ pub enum Reply {
     Status(Box<RemoteStatus>),
     /// To `Wal` and `Copy`.
     Tunnel(feed::Answer),
+    /// To `Wal`, if accepted. The WAL follows in the frames of `compression`.
+    CompressedWal(feed::Answer),
     /// To `Obstacles`.
     Obstacles(Vec<String>),
     /// To `Give`.

@@ -13,7 +13,7 @@ use quorate_replication::{BoxFuture, BoxStream, Target};
 
 use super::call::{Ask, Reply, call};
 use super::login::Login;
-use super::{Following, archive, foreign};
+use super::{Following, archive, foreign, neighbour};
 use crate::database::Database;
 use crate::database::transfers::copied;
 use crate::hooks::CopyFailure;
@@ -72,11 +72,18 @@ pub(crate) async fn clone(
     following: &Following,
     database: &Database,
     (source, settings): (&Source, &Settings),
-    progress: impl FnMut(Step) + Send + 'static,
+    mut progress: impl FnMut(Step) + Send + 'static,
 ) -> Result<(), CopyFailure> {
     let options = &*database.options;
     match source {
-        Source::Cluster(_) => return Ok(database.copy(settings, progress).await?),
+        Source::Cluster(_) => {
+            if Box::pin(neighbour::copy(following, database, settings, &mut progress)).await {
+                return Ok(());
+            }
+            let _running = following.node.distant_copy.begin();
+            database.relays.copy.set_target(copy_target(following));
+            return Ok(database.copy(settings, progress).await?);
+        }
         Source::Server { .. } => {
             let login = Login::of(source)?;
             let host =

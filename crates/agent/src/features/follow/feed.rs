@@ -15,6 +15,7 @@ use super::call::{Ask, Reply, call, unexpected};
 use super::limits::{ARCHIVE_EVERY, FEED_RETRY, LOOK_EVERY};
 use super::login::Login;
 use super::{Following, archive, foreign};
+use crate::wal::compression;
 use crate::wal::feed::{Answer, FeedNews, Follow};
 
 /// The target of the relay. `local` does what is the same for every sender.
@@ -117,11 +118,14 @@ impl FromSource {
         let mut why = "it has no writer now".to_owned();
         for link in links {
             let (number, system_id) = (state.lead.number, state.system_id);
-            let ask = Ask::Wal { number, end: end.clone(), needs, system_id };
+            let ask = Ask::Wal { number, end: end.clone(), needs, compressed: true, system_id };
             why = match call(&following.route(&link), partner, ask).await {
                 Ok((Reply::Tunnel(Answer::NotServing { because }), _)) => because,
                 Err(error) => error.to_string(),
                 Ok((Reply::Tunnel(answer), stream)) => return Ok((answer, Box::new(stream))),
+                Ok((Reply::CompressedWal(answer), stream)) => {
+                    return Ok((answer, compression::receiving(stream)));
+                }
                 Ok(_) => unexpected().to_string(),
             };
         }

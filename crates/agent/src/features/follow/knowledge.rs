@@ -75,6 +75,8 @@ pub(super) struct Known {
     pub(super) has_read_notice: bool,
     /// Why it cannot write that file into the former leader's archive.
     pub(super) unposted: Option<String>,
+    /// When its last copy from another node of its cluster ended.
+    pub(super) copied_neighbour: Option<Moment>,
     ends: (Term, LeaderEnds),
 }
 

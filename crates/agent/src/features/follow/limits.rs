@@ -43,3 +43,7 @@ pub(super) const MIRROR_RETRY: Duration = Duration::from_secs(2);
 
 /// How often a former leader looks in its memory for a claim that it must leave in its archive.
 pub(super) const CLAIM_POLL: Duration = Duration::from_millis(200);
+/// Pause between two looks for a node of the same cluster that can give a copy.
+pub(super) const NEIGHBOUR_LOOK: Duration = Duration::from_secs(1);
+/// Time after a copy from such a node in which a further copy comes from the leader.
+pub(super) const NEIGHBOUR_AGAIN: Duration = Duration::from_secs(120);

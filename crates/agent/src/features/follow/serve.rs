@@ -90,8 +90,8 @@ async fn converse(
                 services.serve_http(stream).await;
                 return Some(());
             }
-            Ask::Wal { number, end, needs, system_id } => {
-                let caller = Caller { partner: &caller, number, system_id, compressed: false };
+            Ask::Wal { number, end, needs, compressed, system_id } => {
+                let caller = Caller { partner: &caller, number, system_id, compressed };
                 return tunnel(node, caller, (Some(&end), needs), stream).await;
             }
             Ask::Copy { number, compressed, system_id } => {
@@ -154,7 +154,7 @@ struct Caller<'a> {
     partner: &'a Partner,
     number: u64,
     system_id: Option<u64>,
-    /// Whether it asks for a compressed copy.
+    /// Whether it asks for compression.
     compressed: bool,
 }
 
@@ -183,8 +183,12 @@ async fn tunnel(
     } else {
         (Answer::NotServing { because: "it has no writer that serves now".to_owned() }, None)
     };
-    let answer = if compressed && served.is_some() { Answer::Compressed } else { answer };
-    send(&mut stream, Ok(Reply::Tunnel(answer))).await?;
+    let reply = match (compressed && served.is_some(), end) {
+        (true, Some(_)) => Reply::CompressedWal(answer),
+        (true, None) => Reply::Tunnel(Answer::Compressed),
+        (false, _) => Reply::Tunnel(answer),
+    };
+    send(&mut stream, Ok(reply)).await?;
     let (purpose, closed) = served?;
     match purpose {
         Purpose::Clone => stream.allow_slow_reader(),

@@ -9,11 +9,13 @@ use quorate_api::regions::{
 use quorate_core::combinations::Operation;
 use quorate_core::document::Document;
 use quorate_core::region::{
-    COMMIT_TIMESTAMPS, RegionReport, RegionStage, RegionsSpec, TableRule, check_kept,
+    COMMIT_TIMESTAMPS, KEEP_CONFLICTS_DAYS, RegionReport, RegionStage, RegionsSpec, TableRule,
+    check_kept,
 };
+use quorate_core::settings::DECLARED_FORMAT;
 use quorate_regions::{Admin, Error, Home, Invitation, Keep, Offer, ParkedRow, Region, Token};
 
-use super::older_releases::check_upgraded;
+use super::older_releases::{check_upgraded, older_node};
 use super::{Regions, change_document, gateways, home};
 use crate::node::Node;
 
@@ -29,7 +31,7 @@ pub async fn create(node: &Node, request: &RegionCreateRequest) -> Result<bool, 
     }
     let whole = RegionSchemasRequest { schemas: schemas.clone(), rules: rules.clone() };
     home.admin().await?.create(&home, &whole).await?;
-    change_document(node, |document| rename(document, name, database)).await?;
+    change_document(node, |document| rename(node, document, name, database)).await?;
     Ok(check_servers(node, &home).await.is_err())
 }
 
@@ -88,7 +90,7 @@ pub async fn join(node: &Node, name: &str, address: &str, token: &str) -> Result
     }
     invitation.check(&home).await?;
     change_document(node, |document| {
-        rename(document, name, &home.database);
+        rename(node, document, name, &home.database);
         document.regions.tables = theirs;
     })
     .await?;
@@ -208,8 +210,11 @@ pub async fn discard(node: &Node, table: &str, key: &[String]) -> Result<(), Err
     Box::pin(quorate_regions::discard(&region(node)?, table, key.to_vec())).await
 }
 
-fn rename(document: &mut Document, name: &str, database: &str) {
+fn rename(node: &Node, document: &mut Document, name: &str, database: &str) {
     let spec = &mut document.regions;
+    if older_node(node, DECLARED_FORMAT).is_none() {
+        spec.keep_conflicts_days = spec.keep_conflicts_days.or(KEEP_CONFLICTS_DAYS);
+    }
     (spec.name, spec.database) = (Some(name.to_owned()), Some(database.to_owned()));
 }
 
@@ -226,7 +231,7 @@ fn region(node: &Node) -> Result<Home, Error> {
 fn candidate(node: &Node, name: &str, database: &str) -> Result<Home, Error> {
     let before = node.parts.consensus.state().document_copy();
     let mut document = before.clone();
-    rename(&mut document, name, database);
+    rename(node, &mut document, name, database);
     if let Some(problem) = document.validate().first() {
         return Err(Error::Refused(problem.to_string()));
     }

@@ -3,6 +3,7 @@
 mod archive;
 mod combined;
 mod consumers;
+mod distance;
 mod documents;
 mod life;
 mod lost;

@@ -20,8 +20,8 @@ const CLIENTS: u64 = 6;
 const REGISTERS: [&str; 4] = ["plain", "plain", "plain", "agreed"];
 const NODES: [&str; 5] = ["n1", "n2", "n3", "n4", "n5"];
 
-struct Clients {
-    app: Application,
+pub(super) struct Clients {
+    pub(super) app: Application,
     began: Instant,
     ids: AtomicI64,
     registers: Mutex<History<linear::Action>>,
@@ -39,6 +39,42 @@ fn number(answer: &Value) -> i64 {
 }
 
 impl Clients {
+    /// Creates their tables.
+    pub(super) fn new(cluster: &Cluster) -> Result<Self> {
+        let (app, at) = (Application::start(cluster)?, cluster.tables_at("n1")?);
+        app.create(at, "plain", &[("kind", "plain")])?;
+        app.create(at, "agreed", &[("kind", "conditional")])?;
+        app.create(at, "sloppy", &[("sloppy", "true"), ("r", "2")])?;
+        let (registers, sloppy, elements, counter) = Default::default();
+        Ok(Self {
+            app,
+            began: Instant::now(),
+            ids: 100.into(),
+            registers,
+            sloppy,
+            elements,
+            counter,
+        })
+    }
+
+    /// Checks the histories of the strict tables, and returns that of the sloppy one.
+    pub(super) fn check(
+        self,
+        scenario: &Scenario,
+        least: usize,
+    ) -> Result<History<linear::Action>> {
+        let reports = [
+            ("registers", linear::check(&self.registers.into_inner()?)),
+            ("set", set::check(&self.elements.into_inner()?)),
+            ("counter", counter::check(&self.counter.into_inner()?)),
+        ];
+        for (name, report) in reports {
+            scenario.step(format!("{name}: {report}"));
+            ensure!(report.is_good() && report.tally.ok > least, "{name}: {report}");
+        }
+        Ok(self.sloppy.into_inner()?)
+    }
+
     fn record<A>(
         &self,
         history: &Mutex<History<A>>,
@@ -101,7 +137,7 @@ impl Clients {
         self.record(&self.counter, request, |answer| counter::Action::Read(number(answer)));
     }
 
-    fn act(&self, at: SocketAddr, random: &mut Random) {
+    pub(super) fn act(&self, at: SocketAddr, random: &mut Random) {
         let (id, key) = (self.ids.fetch_add(1, Ordering::Relaxed), random.below(REGISTERS.len()));
         let add = |table, key, value: Value| {
             let mut body = named(table, key);
@@ -131,7 +167,7 @@ impl Clients {
         }
     }
 
-    fn read_all(&self, at: SocketAddr) {
+    pub(super) fn read_all(&self, at: SocketAddr) {
         let written = |o: &Operation<linear::Action>| match o.action {
             linear::Action::Write { key, value } if key == value && key >= 100 => Some(key),
             _ => None,
@@ -231,23 +267,9 @@ fn strict_quorums_keep_their_promises_and_sloppy_ones_do_not() -> Result<()> {
             .env(node, "NO_FAKE_STAT", "1");
     }
     let mut cluster = builder.start()?;
-    let app = Application::start(&cluster)?;
+    let clients = Clients::new(&cluster)?;
     let at: Vec<SocketAddr> =
         NODES.iter().map(|node| cluster.tables_at(node)).collect::<Result<_>>()?;
-    app.create(at[0], "plain", &[("kind", "plain")])?;
-    app.create(at[0], "agreed", &[("kind", "conditional")])?;
-    app.create(at[0], "sloppy", &[("sloppy", "true"), ("r", "2")])?;
-    let (registers, sloppy, elements, counter) = Default::default();
-    let clients = Clients {
-        app,
-        began: Instant::now(),
-        ids: 100.into(),
-        registers,
-        sloppy,
-        elements,
-        counter,
-    };
-
     let ends = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for client in 0..CLIENTS {
@@ -277,16 +299,7 @@ fn strict_quorums_keep_their_promises_and_sloppy_ones_do_not() -> Result<()> {
     })?;
     cluster.nodes_up().filter_map(|node| node.tables()).take(2).for_each(|at| clients.read_all(at));
 
-    let reports = [
-        ("registers", linear::check(&clients.registers.into_inner()?)),
-        ("set", set::check(&clients.elements.into_inner()?)),
-        ("counter", counter::check(&clients.counter.into_inner()?)),
-    ];
-    for (name, report) in reports {
-        scenario.step(format!("{name}: {report}"));
-        ensure!(report.is_good() && report.tally.ok > 50, "{name}: {report}");
-    }
-    let sloppy = linear::check(&clients.sloppy.into_inner()?);
+    let sloppy = linear::check(&clients.check(&scenario, 50)?);
     scenario.step(format!("sloppy registers: {sloppy}"));
     ensure!(sloppy.broken.contains_key(&quorate_history::Anomaly::NotLinearizable), "{sloppy}");
     cluster.check_logs()

@@ -2,6 +2,7 @@
 
 mod archive;
 mod clients;
+mod distance;
 mod histories;
 mod nodes;
 

@@ -18,13 +18,13 @@ use crate::cli::restore::hinted;
 const OWN_ARCHIVE: [&str; 3] = ["archive_mode", "archive_command", "archive_library"];
 
 /// The newest document in the archive, fit for a cluster of the one node `me`, and a sentence
-/// about each difference.
+/// about each difference. Also returns the database that the former cluster exchanged as a region.
 pub(in crate::cli) async fn restore(
     from: &Opened,
     node: &ServerOptions,
     me: NodeId,
     args: &FromArchive,
-) -> Result<(Document, Vec<String>)> {
+) -> Result<(Document, Vec<String>, Option<String>)> {
     let (stored, mut notes) = archive::apart(&from.store, |store| {
         let mut notes = Vec::new();
         for version in quorate_backup::documents(&**store)? {
@@ -56,6 +56,7 @@ pub(in crate::cli) async fn restore(
     if document.archive.to.is_none() {
         (document.archive, document.backup) = Default::default();
     }
+    let exchanged = document.regions.database.clone();
     notes.extend(adapt(&mut document, me));
     for (name, value) in &args.recovery.set {
         quorate_postgres::check_setting(node, name, value).map_err(hinted)?;
@@ -66,7 +67,7 @@ pub(in crate::cli) async fn restore(
     if !problems.is_empty() {
         bail!("the archive's cluster document does not fit a new cluster: {}", problems.join("; "));
     }
-    Ok((document, notes))
+    Ok((document, notes, exchanged))
 }
 
 /// Removes what only the former cluster's nodes and peers can satisfy.

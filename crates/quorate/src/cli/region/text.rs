@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_api::regions::{Conflict, ParkedRow, RegionSchemasChecked};
+use quorate_api::regions::{Conflict, KEEP_BOTH, ParkedRow, RegionSchemasChecked};
 use quorate_core::backup::utc;
 use quorate_core::because::list;
 use quorate_core::human_readable::seconds;
 use quorate_core::limits::REGION_CLOCK_SKEW_MS;
 use quorate_core::region::{PeerReport, RegionReport, RegionStage, Removal};
+use quorate_regions::rules::unique;
 use serde_json::Value;
 
 /// `quorate region status`.
@@ -188,7 +189,11 @@ pub fn parked(rows: &[ParkedRow]) -> String {
             format!("  {}", version(&parked.region, &parked.at, &parked.row)),
         ]
     };
-    let lines: Vec<_> = rows.iter().flat_map(lines_of).collect();
+    let mut lines: Vec<_> = rows.iter().flat_map(lines_of).collect();
+    if rows.iter().any(|row| row.because == unique::explain().sentence) {
+        lines.push(format!("To keep both rows, {KEEP_BOTH}."));
+        lines.push("To delete a parked row instead, use --table and --discard.".to_owned());
+    }
     if lines.is_empty() { "no parked rows".to_owned() } else { printable(&lines) }
 }
 

@@ -8,6 +8,7 @@ use super::newest;
 
 mod commands;
 mod derived;
+mod distance;
 mod failing;
 mod faults;
 mod join;
@@ -15,6 +16,7 @@ mod keys;
 mod privileges;
 mod random;
 mod shapes;
+mod shop;
 mod statements;
 
 /// Two regions of one node each. `eu` runs the newest PostgreSQL that the tests have.

@@ -64,9 +64,6 @@ BEGIN
         (rule ? 'owner' AND key <> '{}' AND rule ->> 'owner' <> ALL (key) AND NOT EXISTS (
             SELECT FROM quorate.sequences(exchanged) s WHERE is_integer AND s.name = ANY (key)),
             'needs the owner or a serial column in its primary key, or two regions could insert one key'),
-        (rule ? 'merge' AND EXISTS (SELECT FROM pg_index
-            WHERE indrelid = c.oid AND indisunique AND indexrelid <> key_index),
-            'has a second unique key, which conflict = "merge" does not support'),
         (rule ? 'function' AND (is_whole OR rule ->> 'judge' = (SELECT name FROM quorate.home))
             AND NOT EXISTS (
             SELECT FROM pg_proc JOIN pg_namespace n ON n.oid = pronamespace
@@ -83,6 +80,13 @@ BEGIN
         LATERAL (SELECT CASE
             WHEN attname IS NULL THEN 'there is no such column'
             WHEN m.name = ANY (key) THEN 'it is part of the primary key'
+            WHEN EXISTS (
+                SELECT FROM pg_index i WHERE indrelid = exchanged AND indisunique
+                    AND (attnum = ANY (indkey) OR EXISTS (
+                        SELECT FROM pg_depend
+                        WHERE (classid, objid, refobjid) = ('pg_class'::regclass, indexrelid, exchanged)
+                            AND refobjsubid = attnum)))
+            THEN 'a unique key uses it'
             WHEN kind = 'counter' AND (atttypid NOT IN (20, 21, 23, 1700) OR NOT attnotnull)
             THEN 'a counter must be an integer or numeric, NOT NULL'
             WHEN kind = 'set' AND (typcategory <> 'A' OR typtype = 'd' OR NOT attnotnull)

@@ -101,7 +101,8 @@ DECLARE
                    FROM quorate.columns(e.relid) WHERE attname = e.rule ->> 'owner');
 BEGIN
     IF owner IS NULL THEN
-        RETURN (SELECT format('IF TG_OP = ''INSERT'' THEN PERFORM quorate.check_key(%s, NEW.%s); END IF;',
+        RETURN (SELECT format('IF TG_OP = ''INSERT'' AND NEW.%2$s %% 64 IS DISTINCT FROM quorate.home_number() THEN '
+                    'PERFORM quorate.check_key(%1$s, NEW.%2$s); END IF;',
                     CASE WHEN quorate.scan(e.relid) LIKE 'ONLY %' THEN 'TG_RELID'
                         ELSE 'pg_partition_root(TG_RELID)' END,
                     quorate.quoted(attname))
@@ -171,12 +172,16 @@ BEGIN
             quorate_is_gone boolean;
             quorate_newest bigint;
             quorate_is_parked boolean;
+            quorate_is_buried boolean := false;
         BEGIN %2$s
             quorate_is_gone := TG_OP <> 'INSERT' AND (%1$s) IS NOT TRUE;
             IF TG_OP <> 'DELETE' THEN
                 PERFORM FROM quorate.keys_%3$s k WHERE %5$s;
+            ELSIF %7$s THEN
+                INSERT INTO quorate.keys_%3$s (%8$s, kind) VALUES (%9$s, 'deleted') ON CONFLICT DO NOTHING;
+                quorate_is_buried := FOUND;
             END IF;
-            IF FOUND OR quorate_is_gone THEN
+            IF (FOUND OR quorate_is_gone) AND NOT quorate_is_buried THEN
                 SELECT max(coalesce(k.at, quorate.committed(k.xmin))), bool_or(k.kind = 'parked')
                 INTO quorate_newest, quorate_is_parked FROM quorate.keys_%3$s k WHERE %4$s OR %5$s;
             END IF;
@@ -187,7 +192,7 @@ BEGIN
                 PERFORM quorate.wait_for_clock(quorate_newest);
             END IF;
             %6$s
-            IF %7$s THEN
+            IF NOT quorate_is_buried AND %7$s THEN
                 INSERT INTO quorate.keys_%3$s (%8$s, kind) VALUES (%9$s, 'deleted') ON CONFLICT (%8$s)
                 DO UPDATE SET (kind, xid, at, region, parked, because, stays) = ('deleted', NULL, NULL, NULL, NULL, NULL, false);
             END IF;

@@ -89,6 +89,34 @@ BEGIN
     END LOOP;
 END $$;
 
+-- The tables with rows whose foreign key finds no visible row, but would find this parked one.
+CREATE OR REPLACE FUNCTION quorate.referring_tables(exchanged text, parked_key jsonb)
+RETURNS SETOF text LANGUAGE plpgsql AS $$
+DECLARE
+    parent regclass := (SELECT relid FROM quorate.exchanged e WHERE e.name = exchanged);
+    parked jsonb := (
+        SELECT p."row" FROM quorate.parked_rows() p WHERE table_name = exchanged
+            AND to_jsonb(ARRAY(SELECT p."row" ->> k FROM unnest(quorate.key(parent)) k)) = parked_key);
+    one record;
+BEGIN
+    FOR one IN
+        SELECT conrelid::regclass AS child,
+            string_agg(format('concat(c.%I) = %L', c.attname, parked ->> p.attname), ' AND ') AS refers,
+            string_agg(format('p.%I OPERATOR(%s.%s) c.%I', p.attname, oprnamespace::regnamespace,
+                oprname, c.attname), ' AND ') AS matches
+        FROM quorate.foreign_keys(), unnest(conkey, confkey, conpfeqop) AS k (child, referred, equals),
+            pg_attribute c, pg_attribute p, pg_operator o
+        WHERE confrelid = parent AND (c.attrelid, c.attnum, p.attrelid, p.attnum, o.oid)
+            = (conrelid, k.child, confrelid, k.referred, k.equals)
+        GROUP BY conname, conrelid
+    LOOP
+        CONTINUE WHEN NOT quorate.is_safe_to_read(one.child);
+        RETURN QUERY EXECUTE format(
+            'SELECT $1 FROM %s c WHERE %s AND NOT EXISTS (SELECT FROM %s p WHERE %s) LIMIT 1',
+            quorate.scan(one.child), one.refers, quorate.scan(parent), one.matches) USING one.child::text;
+    END LOOP;
+END $$;
+
 -- Records this region's rows and deletes after `until` as conflicts: the other regions may lack
 -- them.
 CREATE OR REPLACE FUNCTION quorate.list_unsent(until bigint) RETURNS void LANGUAGE plpgsql AS $$

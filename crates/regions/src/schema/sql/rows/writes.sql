@@ -14,6 +14,13 @@ BEGIN
     END LOOP;
 END $$;
 
+-- This region's remainder by 64. It never changes, so a session reads it once, when it plans a
+-- trigger's function.
+CREATE OR REPLACE FUNCTION quorate.home_number() RETURNS int LANGUAGE plpgsql IMMUTABLE AS $$
+BEGIN
+    RETURN (SELECT number FROM quorate.home);
+END $$;
+
 -- The region that writes the rows which name a region: that region, or its heir.
 CREATE OR REPLACE FUNCTION quorate.owner_of(named text) RETURNS text LANGUAGE sql STABLE
 BEGIN ATOMIC

@@ -319,11 +319,13 @@ impl Error {
     pub fn hint(&self) -> &'static str {
         match self {
             Self::NotInstalled { .. } | Self::Unsupported { .. } => {
-                "Install one of the packages postgresql-15 to postgresql-19, or set postgres.bin in \
-                 quorate.toml (--postgres-bin) to the directory of such a version's programs."
+                "Install one of the packages postgresql-15 to postgresql-19 (on Red Hat's family, \
+                 postgresql15-server to postgresql19-server), or set postgres.bin in quorate.toml \
+                 (--postgres-bin) to the directory of such a version's programs."
             }
             Self::MissingTool { .. } => {
-                "Install the server package (postgresql-15 to postgresql-19), not only the client."
+                "Install the server package (postgresql-15 to postgresql-19, or on Red Hat's family \
+                 postgresql15-server to postgresql19-server), not only the client."
             }
             Self::RunAs { .. } => {
                 "PostgreSQL refuses to run as root: create the user postgres, or set \

@@ -100,7 +100,8 @@ impl Install {
                 Err(err) => refused = refused.or(Some(err)),
             }
         }
-        let looked = "/usr/lib/postgresql/*/bin, /usr/pgsql-*/bin, PATH, pg_config".to_owned();
+        let looked =
+            "/usr/lib/postgresql/*/bin, /usr/pgsql-*/bin, /usr/bin, PATH, pg_config".to_owned();
         best.ok_or_else(|| refused.unwrap_or(Error::NotInstalled { looked }))
     }
 
@@ -143,14 +144,7 @@ pub(crate) fn major_of(data_dir: &Path) -> Option<u32> {
 
 /// Directories that contain `postgres`, without duplicates.
 fn candidates() -> Vec<PathBuf> {
-    let mut dirs = Vec::new();
-    let versions = |root: &str, prefix: &str| -> Vec<PathBuf> {
-        let Ok(entries) = std::fs::read_dir(root) else { return Vec::new() };
-        let named = |e: &std::fs::DirEntry| e.file_name().to_string_lossy().starts_with(prefix);
-        entries.flatten().filter(named).map(|e| e.path().join("bin")).collect()
-    };
-    dirs.extend(versions("/usr/lib/postgresql", ""));
-    dirs.extend(versions("/usr", "pgsql-"));
+    let mut dirs = packaged(Path::new("/usr"));
     dirs.extend(std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()));
     if let Ok(out) = Command::new("pg_config").arg("--bindir").output() {
         dirs.push(PathBuf::from(String::from_utf8_lossy(&out.stdout).trim()));
@@ -159,6 +153,18 @@ fn candidates() -> Vec<PathBuf> {
     dirs.sort_unstable();
     dirs.dedup();
     dirs
+}
+
+/// Where packages put the programs: Debian's, postgresql.org's for Red Hat's family, and that
+/// family's own. The last is usually in the PATH, but a service may have none.
+fn packaged(usr: &Path) -> Vec<PathBuf> {
+    let versions = |root: &Path, prefix: &str| -> Vec<PathBuf> {
+        let Ok(entries) = std::fs::read_dir(root) else { return Vec::new() };
+        let named = |e: &std::fs::DirEntry| e.file_name().to_string_lossy().starts_with(prefix);
+        entries.flatten().filter(named).map(|e| e.path().join("bin")).collect()
+    };
+    let debian = versions(&usr.join("lib/postgresql"), "");
+    [debian, versions(usr, "pgsql-"), vec![usr.join("bin")]].concat()
 }
 
 /// `postgres (PostgreSQL) 15.18 (Debian …)` → (15, "15.18"); betas read `18beta1`.
@@ -217,6 +223,21 @@ mod tests {
         assert_eq!(major(), 18);
         std::fs::write(data.path().join("PG_VERSION"), "15\n").unwrap();
         assert_eq!(major(), 15);
+    }
+
+    #[test]
+    fn the_packages_of_debian_and_red_hat_are_found() {
+        let usr = tempfile::tempdir().unwrap();
+        let places = [("bin", 15), ("lib/postgresql/16/bin", 16), ("pgsql-17/bin", 17)];
+        for (place, major) in places {
+            let dir = usr.path().join(place);
+            std::fs::create_dir_all(&dir).unwrap();
+            fake(&dir, &format!("{major}.1"), &TOOLS);
+        }
+        for (place, major) in places {
+            let found = Install::best(packaged(usr.path()), Some(major)).unwrap();
+            assert_eq!(found.bin_dir(), usr.path().join(place).canonicalize().unwrap());
+        }
     }
 
     #[test]

@@ -10,14 +10,9 @@ permissions:
 
 jobs:
   package:
-    strategy:
-      matrix:
-        include:
-          - { architecture: amd64, runner: ubuntu-24.04 }
-          - { architecture: arm64, runner: ubuntu-24.04-arm }
-    runs-on: ${{ matrix.runner }}
-    container: rust:1-bookworm # A package from Debian 12 also fits newer distributions.
-    timeout-minutes: 180
+    runs-on: ubuntu-24.04
+    container: rust:1-bookworm # A program from a newer distribution would not start on Red Hat 9.
+    timeout-minutes: 360
     steps:
       - uses: actions/checkout@v5
         with:
@@ -29,6 +24,29 @@ jobs:
       - run: cargo xtask package
       - uses: actions/upload-artifact@v4
         with:
-          name: quorate-${{ matrix.architecture }}
-          path: target/package/*.deb
+          name: packages
+          path: target/package/*
           if-no-files-found: error
+
+  # A job of its own, so that no build script of a library runs with the right to write.
+  release:
+    needs: package
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      GH_REPO: ${{ github.repository }}
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: packages
+      - run: sha256sum --check SHA256SUMS
+      - name: Attach the files to the tag's release
+        run: |
+          if gh release view "$GITHUB_REF_NAME" >/dev/null; then
+            gh release upload --clobber "$GITHUB_REF_NAME" ./*
+          else
+            gh release create --verify-tag --notes "CHANGELOG.md lists the changes." "$GITHUB_REF_NAME" ./*
+          fi

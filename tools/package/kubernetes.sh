@@ -1,21 +1,8 @@
+# shellcheck shell=bash
 # What chart.sh, node.sh and pods.sh share. Source it.
 
-fail() {
-    echo "FAILED: $*" >&2
-    exit 1
-}
-
-# within SECONDS COMMAND…: repeats the command until it succeeds.
-within() {
-    local end=$((SECONDS + $1))
-    until "${@:2}" >/dev/null 2>&1; do
-        if [ $SECONDS -ge $end ]; then
-            "${@:2}" || fail "not within $1 s: ${*:2}"
-            return
-        fi
-        sleep 1
-    done
-}
+# shellcheck source=tools/package/checks.sh
+source "$(dirname "${BASH_SOURCE[0]}")/checks.sh"
 
 # Starts an API server at 192.0.2.1 with the given controllers, and makes the namespace `shop`,
 # which enforces the `restricted` standard for pods. Call it in an empty directory, and in

@@ -51,7 +51,9 @@ enum Command {
     ///
     /// Builds twice: the first build measures which code a cluster under load uses.
     Release(release::Release),
-    /// Build the Debian package, into target/package. Installs dpkg-dev if it is missing.
+    /// Build a Debian package, an RPM and a tar file for amd64 and arm64, into target/package.
+    ///
+    /// Installs rpm, and the compiler and emulator for the other architecture, if they are missing.
     Package(package::Package),
     /// Run the quick tests, or more. Installs PostgreSQL if it is missing.
     Test(test::Test),

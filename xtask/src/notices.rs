@@ -9,7 +9,7 @@ use std::process::Stdio;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::setup::{command, machine, root};
+use crate::setup::{command, root};
 
 const HEADER: &str = "\
 Quorate is built with Rust's standard library (MIT OR Apache-2.0, by the Rust Project Developers)
@@ -18,11 +18,11 @@ follow the list.\n\n";
 /// How the names of licence files begin.
 const NAMES: [&str; 6] = ["copying", "copyright", "licence", "license", "notice", "unlicense"];
 
-/// Each library with its licence and authors, and then each distinct licence file once.
-pub fn notices() -> Result<String> {
-    let machine = machine()?;
+/// Each library with its licence and authors, and then each distinct licence file once. `machine`
+/// is the compiler's name for the program's platform.
+pub fn notices(machine: &str) -> Result<String> {
     let words =
-        ["cargo", "metadata", "--locked", "--format-version=1", "--filter-platform", &machine];
+        ["cargo", "metadata", "--locked", "--format-version=1", "--filter-platform", machine];
     let output = command(&words, &[]).current_dir(root()?).stderr(Stdio::inherit()).output()?;
     ensure!(output.status.success(), "cargo metadata failed: {}", output.status);
     render(&serde_json::from_slice(&output.stdout)?)

@@ -1,152 +1,108 @@
-//! `cargo xtask package`: builds the Debian package from `packaging/debian`.
+//! `cargo xtask package`: builds a release's files from `packaging`: a Debian package, an RPM and a
+//! tar file for each architecture, and their checksums.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
 
-use crate::notices::notices;
-use crate::setup::{install, on_path, root, run, target};
+use self::architecture::Architecture;
+use self::program::Program;
+use crate::setup::{install_programs, target};
+
+mod architecture;
+mod contents;
+mod formats;
+mod glibc;
+mod program;
 
 /// Options of `cargo xtask package`.
 #[derive(Debug, Args)]
 pub struct Package {
-    /// Package this program, instead of building the profile `dist`.
+    /// The architectures, with commas between. Default: those of --bin, or else both.
+    #[arg(long, value_delimiter = ',', value_name = "NAMES")]
+    architecture: Vec<Architecture>,
+    /// Package this program, instead of building one for its architecture. Repeatable.
     #[arg(long, value_name = "FILE")]
-    bin: Option<PathBuf>,
-    /// The package's maintainer, as `Name <address>`.
+    bin: Vec<PathBuf>,
+    /// Cargo's profile for the programs that this command builds.
+    #[arg(long, default_value = "dist")]
+    profile: String,
+    /// The packages' maintainer, as `Name <address>`.
     #[arg(long, default_value = "Local build <root@localhost>")]
     maintainer: String,
 }
 
-/// Each shell, and the place where it looks for a package's completions.
-const COMPLETIONS: [(&str, &str); 3] = [
-    ("bash", "usr/share/bash-completion/completions/quorate"),
-    ("zsh", "usr/share/zsh/vendor-completions/_quorate"),
-    ("fish", "usr/share/fish/vendor_completions.d/quorate.fish"),
-];
+const CHECKSUMS: &str = "SHA256SUMS";
 
-/// Files of the project, and their places below the package's documentation.
-const DOCUMENTS: [(&str, &str); 3] = [
-    ("CHANGELOG.md", "changelog"),
-    ("packaging/haproxy.cfg", "examples/haproxy.cfg"),
-    ("packaging/keepalived.conf", "examples/keepalived.conf"),
-];
-
-/// The manual and the pages that it links to. They keep their paths, which error messages name.
-const MANUAL: [&str; 7] = [
-    "docs",
-    "ARCHITECTURE.md",
-    "CHANGELOG.md",
-    "CONTRIBUTING.md",
-    "README.md",
-    "SECURITY.md",
-    "TESTS.md",
-];
-
-const COPYRIGHT: &str = "Quorate is licensed under the Apache License, Version 2.0:\n\
-                         /usr/share/common-licenses/Apache-2.0\n";
-
-/// Builds the package, and prints its path.
+/// Builds the files, and prints their paths.
 pub fn package(options: &Package) -> Result<()> {
-    if !on_path("dpkg-shlibdeps") {
-        install(&["dpkg-dev"])?;
+    install_programs(&[("dpkg-deb", "dpkg"), ("readelf", "binutils"), ("rpmbuild", "rpm")])?;
+    let given = options.bin.iter().map(|file| Ok((Architecture::of(file)?, file.as_path())));
+    let given = given.collect::<Result<Vec<_>>>()?;
+    let sources = sources(&options.architecture, &given)?;
+    let work = std::path::absolute(target()?.join("package-work"))?;
+    let _ = fs::remove_dir_all(&work);
+    let made = work.join("made");
+    fs::create_dir_all(&made)?;
+    for (architecture, file) in sources {
+        let file = match file {
+            Some(file) => file.to_owned(),
+            None => architecture.build(&options.profile)?,
+        };
+        let dir = work.join(architecture.debian());
+        let program = Program::prepare(&file, architecture, &dir)?;
+        formats::debian(&program, &options.maintainer, &dir.join("deb"), &made)?;
+        formats::rpm(&program, &options.maintainer, &dir.join("rpm"), &made)?;
+        formats::tar(&program, &dir.join("tar"), &made)?;
     }
-    let program = match &options.bin {
-        Some(program) => program.clone(),
-        None => {
-            run(&["cargo", "build", "--profile", "dist", "--locked", "-p", "quorate"], &[])?;
-            target()?.join("dist/quorate")
-        }
-    };
-    let (out, tree) = (target()?.join("package"), target()?.join("package/tree"));
-    // A Containerfile takes the only package in this directory.
+    let names = file_names(&made)?;
+    let sums = output(Command::new("sha256sum").args(&names).current_dir(&made))?;
+    put(&made.join(CHECKSUMS), sums.as_bytes())?;
+    // The Containerfile and the workflow take what they find here, so no former version may stay.
+    let out = target()?.join("package");
     let _ = fs::remove_dir_all(&out);
-    add_files(&tree, &program)?;
-    add_control(&tree, &options.maintainer)?;
-    output(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(&tree))?;
-    output(
-        Command::new("dpkg-deb")
-            .args(["--root-owner-group", "-Zxz", "--build"])
-            .args([&tree, &out]),
-    )?;
-    fs::remove_dir_all(&tree)?;
-    let built = fs::read_dir(&out)?.next().context("dpkg-deb wrote no file")??;
-    println!("built {}", built.path().display());
-    Ok(())
-}
-
-fn add_files(tree: &Path, program: &Path) -> Result<()> {
-    let installed = tree.join("usr/bin/quorate");
-    put(&installed, &read(program)?)?;
-    fs::set_permissions(&installed, fs::Permissions::from_mode(0o755))?;
-    output(Command::new("strip").arg(&installed))?;
-    for (shell, place) in COMPLETIONS {
-        let script = output(Command::new(&installed).args(["completions", shell]))?;
-        put(&tree.join(place), script.as_bytes())?;
-    }
-    let (pages, documents) = (tree.join("usr/share/man/man1"), tree.join("usr/share/doc/quorate"));
-    fs::create_dir_all(&pages)?;
-    output(Command::new(&installed).arg("manual-pages").arg(&pages))?;
-    for (file, place) in DOCUMENTS {
-        put(&documents.join(place), &read(&root()?.join(file))?)?;
-    }
-    let into = std::path::absolute(&documents)?;
-    output(Command::new("cp").arg("-R").args(MANUAL).arg(into).current_dir(root()?))?;
-    // Of all documentation, slim container images keep only this file.
-    put(&documents.join("copyright"), format!("{COPYRIGHT}\n{}", notices()?).as_bytes())?;
-    output(Command::new("gzip").arg("-9nr").arg(pages).arg(documents.join("changelog")))?;
-    let exemption = read(&root()?.join("packaging/debian/needrestart.conf"))?;
-    put(&tree.join("etc/needrestart/conf.d/quorate.conf"), &exemption)?;
-    let service = fs::read_to_string(root()?.join("packaging/quorate.service"))?;
-    put(
-        &tree.join("usr/lib/systemd/system/quorate.service"),
-        packaged_service(&service)?.as_bytes(),
-    )
-}
-
-/// The service without the advice for installing it by hand, and with the package's program.
-fn packaged_service(service: &str) -> Result<String> {
-    let settings = service.find("[Unit]").map(|at| &service[at..]).context("no [Unit]")?;
-    let by_hand = "ExecStart=/usr/local/bin/quorate";
-    ensure!(settings.contains(by_hand), "quorate.service lacks {by_hand}");
-    Ok(settings.replace(by_hand, "ExecStart=/usr/bin/quorate"))
-}
-
-fn add_control(tree: &Path, maintainer: &str) -> Result<()> {
-    let (source, program) = (root()?.join("packaging/debian"), tree.join("usr/bin/quorate"));
-    let version = output(Command::new(&program).arg("--version"))?;
-    let size = output(Command::new("du").args(["-sk", "--apparent-size"]).arg(tree))?;
-    let architecture = output(Command::new("dpkg").arg("--print-architecture"))?;
-    // dpkg-shlibdeps insists on a source package, and needs nothing from it.
-    put(&tree.join("debian/control"), b"")?;
-    let libraries =
-        output(Command::new("dpkg-shlibdeps").arg("-O").arg(&program).current_dir(tree))?;
-    fs::remove_dir_all(tree.join("debian"))?;
-    let values = [
-        ("@VERSION@", version.split_whitespace().nth(1)),
-        ("@SIZE@", size.split_whitespace().next()),
-        ("@ARCHITECTURE@", Some(architecture.trim())),
-        ("@LIBRARIES@", libraries.trim().strip_prefix("shlibs:Depends=")),
-        ("@MAINTAINER@", Some(maintainer)),
-    ];
-    let mut control = fs::read_to_string(source.join("control"))?;
-    for (name, value) in values {
-        control = control.replace(name, value.with_context(|| format!("found no {name}"))?);
-    }
-    put(&tree.join("DEBIAN/control"), control.as_bytes())?;
-    put(&tree.join("DEBIAN/conffiles"), &read(&source.join("conffiles"))?)?;
-    let sums = "find usr -type f | sort | xargs md5sum > DEBIAN/md5sums";
-    output(Command::new("sh").args(["-c", sums]).current_dir(tree))?;
-    for script in ["postinst", "prerm", "postrm"] {
-        let place = tree.join("DEBIAN").join(script);
-        put(&place, &read(&source.join(script))?)?;
-        fs::set_permissions(place, fs::Permissions::from_mode(0o755))?;
+    fs::rename(&made, &out).with_context(|| format!("cannot replace {}", out.display()))?;
+    fs::remove_dir_all(&work)?;
+    for name in file_names(&out)? {
+        println!("built {}", out.join(name).display());
     }
     Ok(())
+}
+
+/// The architectures to package, each with its program unless that must be built.
+fn sources<'a>(
+    named: &[Architecture],
+    given: &[(Architecture, &'a Path)],
+) -> Result<Vec<(Architecture, Option<&'a Path>)>> {
+    let mut sources = Vec::new();
+    for &architecture in Architecture::value_variants() {
+        let name = architecture.debian();
+        let mut files = given.iter().filter(|it| it.0 == architecture).map(|it| it.1);
+        let file = files.next();
+        ensure!(files.next().is_none(), "--bin names two programs for {name}: name one");
+        let is_wanted = match named {
+            [] => given.is_empty() || file.is_some(),
+            named => named.contains(&architecture),
+        };
+        ensure!(
+            is_wanted || file.is_none(),
+            "--bin names a program for {name}: add {name} to --architecture"
+        );
+        if is_wanted {
+            sources.push((architecture, file));
+        }
+    }
+    Ok(sources)
+}
+
+fn file_names(dir: &Path) -> Result<Vec<String>> {
+    let names = fs::read_dir(dir)?.map(|it| Ok(it?.file_name().to_string_lossy().into_owned()));
+    let mut names = names.collect::<Result<Vec<_>>>()?;
+    names.sort();
+    Ok(names)
 }
 
 fn read(file: &Path) -> Result<Vec<u8>> {
@@ -158,9 +114,9 @@ fn put(file: &Path, content: &[u8]) -> Result<()> {
     fs::write(file, content).with_context(|| format!("cannot write {}", file.display()))
 }
 
-/// Runs a command, and returns what it prints.
+/// Runs a command, and returns what it prints, untranslated.
 fn output(command: &mut Command) -> Result<String> {
-    let done = command.stderr(Stdio::inherit()).output();
+    let done = command.env("LC_ALL", "C").stderr(Stdio::inherit()).output();
     let done = done.with_context(|| format!("cannot run {command:?}"))?;
     ensure!(done.status.success(), "{command:?} failed: {}", done.status);
     Ok(String::from_utf8(done.stdout)?)
@@ -168,12 +124,23 @@ fn output(command: &mut Command) -> Result<String> {
 
 #[cfg(test)]
 mod tests {
+    use super::Architecture::{Amd64, Arm64};
     use super::*;
 
     #[test]
-    fn the_packaged_service_runs_the_packaged_program() {
-        let service = packaged_service(include_str!("../../packaging/quorate.service")).unwrap();
-        assert!(service.contains("\nExecStart=/usr/bin/quorate run\n"), "{service}");
-        assert!(!service.contains("/usr/local"), "{service}");
+    fn given_programs_replace_builds() {
+        let file = Path::new("quorate");
+        let given = [(Amd64, file)];
+        assert_eq!(sources(&[], &[]).unwrap(), [(Amd64, None), (Arm64, None)]);
+        assert_eq!(sources(&[Arm64], &[]).unwrap(), [(Arm64, None)]);
+        assert_eq!(sources(&[], &given).unwrap(), [(Amd64, Some(file))]);
+        assert_eq!(sources(&[Arm64, Amd64], &given).unwrap(), [(Amd64, Some(file)), (Arm64, None)]);
+    }
+
+    #[test]
+    fn no_given_program_is_ignored() {
+        let given = (Amd64, Path::new("quorate"));
+        assert!(sources(&[Arm64], &[given]).is_err());
+        assert!(sources(&[], &[given, given]).is_err());
     }
 }

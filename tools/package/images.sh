@@ -5,7 +5,8 @@
 #   cargo xtask package && tools/package/images.sh DIR
 #
 # Needs root, and Debian's debootstrap, buildah and busybox-static. BASE names a directory that
-# debootstrap has filled already, and PACKAGES another directory than target/package.
+# debootstrap has filled already, PACKAGES another directory than target/package, and
+# POSTGRES_VERSIONS the major versions.
 set -euo pipefail
 project=$(realpath "$(dirname "$0")/../..")
 out=${1:?name the directory for the images}
@@ -23,6 +24,7 @@ build commit --quiet --rm "$container" localhost/base
 mkdir -p "$out"
 rm -f "$out/quorate.tar" "$out/pause.tar"
 build bud --isolation chroot --pull-never --build-arg BASE=localhost/base --tag localhost/quorate:1 \
+    --build-arg "POSTGRES_VERSIONS=${POSTGRES_VERSIONS:-}" \
     --file "$project/packaging/container/Containerfile" "${PACKAGES:-$project/target/package}"
 build push --quiet localhost/quorate:1 "docker-archive:$out/quorate.tar:localhost/quorate:1"
 

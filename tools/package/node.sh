@@ -8,6 +8,7 @@
 # containerd, runc, containernetworking-plugins, iptables, conntrack and etcd-server; and coredns,
 # helm and the programs of Kubernetes on PATH.
 set -euo pipefail
+# shellcheck source=tools/package/kubernetes.sh
 source "$(dirname "$0")/kubernetes.sh"
 # The number of volumes for claims. Each serves one claim, so a new claim is always empty.
 readonly VOLUMES=40
@@ -42,7 +43,7 @@ isolate() {
     mount -t sysfs -o ro sysfs /sys
     mount -t tmpfs tmpfs /sys/fs/cgroup
     for name in "${CONTROLLERS[@]}"; do
-        options=$(grep -E "[:,=]$name[:,]" /proc/self/cgroup | cut -d : -f 2)
+        options=$(grep -E "[:,=]${name}[:,]" /proc/self/cgroup | cut -d : -f 2)
         mkdir "/sys/fs/cgroup/$name"
         mount -t cgroup -o "$options" cgroup "/sys/fs/cgroup/$name"
     done
@@ -159,7 +160,7 @@ if [ $$ != 1 ]; then
     export WORK
     groups=()
     for name in "${CONTROLLERS[@]}"; do
-        own=$(grep -E "[:,=]$name[:,]" /proc/self/cgroup | cut -d : -f 3)
+        own=$(grep -E "[:,=]${name}[:,]" /proc/self/cgroup | cut -d : -f 3)
         groups+=("/sys/fs/cgroup/$name$own/quorate-node-$$")
     done
     trap clean_up EXIT

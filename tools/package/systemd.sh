@@ -3,65 +3,17 @@
 # upgrades and purges the package, and takes over Debian's own cluster.
 #
 #   debootstrap --include=systemd,systemd-sysv,dbus,sudo bookworm ROOT
-#   tools/package/systemd.sh ROOT target/package/quorate_*.deb
+#   tools/package/systemd.sh ROOT target/package/quorate_*_amd64.deb
 #
-# Needs root and systemd-nspawn. ROOT stays unchanged.
+# Needs root with CAP_SYS_RESOURCE, systemd-nspawn and dpkg-dev. ROOT stays unchanged.
 set -euo pipefail
-root=$(realpath "$1") package=$(realpath "$2")
-if [ "${3:-}" != inside ]; then
-    exec unshare --mount --cgroup --pid --fork --kill-child --mount-proc "$0" "$root" "$package" inside
-fi
-work=$(mktemp -d)
-mount -t tmpfs work "$work"
-umount --recursive /sys/fs/cgroup
-mount -t cgroup2 none /sys/fs/cgroup
-groups=$(mktemp -d /sys/fs/cgroup/quorate-XXXX)
-end() {
-    echo 1 > "$groups/cgroup.kill"
-    within 20 find "$groups" -depth -type d -delete
-    umount --lazy "$work"
-    rmdir "$work"
-}
-trap end EXIT
-fail() { on n1 'journalctl --unit quorate --lines 20' >&2 || true; echo "FAILED: $*" >&2; exit 1; }
-within() {
-    for _ in $(seq "$1"); do "${@:2}" >/dev/null 2>&1 && return; sleep 1; done
-    "${@:2}" || fail "${*:2}"
-}
-layer() {
-    mkdir "$work/$1" "$work/$1.upper" "$work/$1.work"
-    mount -t overlay overlay -o "lowerdir=$2,upperdir=$work/$1.upper,workdir=$work/$1.work" "$work/$1"
-}
-declare -A spawned
-on() { nsenter --all --target "$(pgrep --parent "${spawned[$1]}" --exact systemd)" env -i PATH=/usr/sbin:/usr/bin sh -ec "$2"; }
-has() { on "$1" "$2" | grep -E "$3"; }
-
-# The hosts have no network beyond each other, so download what the package needs first.
-layer base "$root"
-cp "$package" "$work/base/root/"
-chroot "$work/base" sh -c 'apt-get update -qq && apt-get install -y -qq --download-only /root/quorate_*.deb man-db'
-umount "$work/base"
-
-mount -t tmpfs run /run
-ip netns add hub
-ip -n hub link add name hub up type bridge
-for i in 1 2 3; do
-    layer "n$i" "$work/base.upper:$root"
-    ip netns add "n$i"
-    ip -n hub link add name "n$i" up master hub type veth peer name eth0 netns "n$i"
-    ip -n "n$i" address add "10.0.0.$i/24" dev eth0
-    ip -n "n$i" link set dev eth0 up
-    ip -n "n$i" link set dev lo up
-    mkdir "$groups/n$i"
-    (
-        echo 0 > "$groups/n$i/cgroup.procs"
-        exec systemd-nspawn --quiet --boot --register=no --keep-unit --console=passive \
-            --machine "n$i" --directory "$work/n$i" --network-namespace-path "/run/netns/n$i"
-    ) &
-    spawned[n$i]=$!
-    disown
-    within 60 on "n$i" 'systemctl is-active multi-user.target'
-    on "n$i" 'DEBIAN_FRONTEND=noninteractive apt-get install -y -qq /root/quorate_*.deb >/dev/null
+# shellcheck source=tools/package/hosts.sh
+source "$(dirname "$0")/hosts.sh"
+start_hosts postgresql ca-certificates man-db
+for host in n1 n2 n3; do
+    cp "$package" "$work/$host/root/"
+    on $host 'apt-get update -qq
+              DEBIAN_FRONTEND=noninteractive apt-get install -y -qq /root/quorate_*.deb >/dev/null
               sudo systemctl disable --now postgresql'
 done
 

@@ -1,14 +1,21 @@
 # Three nodes on one host: for development and for trying failures, as the host can fail too.
 #
-#   mkdir -m 700 secrets
-#   openssl rand -hex 32 > secrets/cluster; openssl rand -hex 16 > secrets/password
-#   chmod 644 secrets/* document.toml
+#   mkdir -m 700 secrets secrets/roles
+#   openssl rand -hex 32 > secrets/cluster
+#   openssl rand -hex 16 > secrets/password
+#   openssl rand -hex 16 > secrets/roles/app
+#   chmod -R a+rX secrets/* config
 #   docker compose up -d
-#   PGPASSWORD=$(cat secrets/password) psql "host=localhost,localhost,localhost port=6432,6442,6452 user=postgres"
+#   docker compose exec n1 quorate config wait
+#   PGPASSWORD=$(cat secrets/roles/app) psql "host=localhost,localhost,localhost port=6432,6442,6452 user=app"
 #
 # The containers' user must be able to read those files, so only their directory protects the
-# secrets. For backups, set `archive.to` to /archive, which all nodes share.
+# secrets. The cluster follows config/document.toml and the files in secrets/roles.
 name: quorate
+
+# Directories, because the mount of a single file keeps its former content if an editor replaces it.
+x-config: &config ./config:/etc/quorate/config:ro
+x-roles: &roles ./secrets/roles:/etc/quorate/roles:ro
 
 x-node: &node
   image: quorate:0.7.0
@@ -20,14 +27,15 @@ x-node: &node
   read_only: true
   tmpfs: [/tmp]
   cap_drop: [ALL]
-  secrets: [cluster, password, document]
+  secrets: [cluster, password]
   environment:
     QUORATE_PEERS: n1,n2,n3
     # Otherwise each of the three would size PostgreSQL for the whole host.
     QUORATE_SMALL: "true"
     QUORATE_SECRET_FILE: /run/secrets/cluster
     QUORATE_SUPERUSER_PASSWORD_FILE: /run/secrets/password
-    QUORATE_DOCUMENT: /run/secrets/document
+    QUORATE_DOCUMENT: /etc/quorate/config/document.toml
+    QUORATE_KEEP_APPLIED: ${QUORATE_KEEP_APPLIED:-true}
   healthcheck:
     # The image has no HTTP client but the shell's sockets.
     test:
@@ -42,17 +50,17 @@ services:
   n1:
     <<: *node
     hostname: n1
-    volumes: [n1:/var/lib/quorate, archive:/archive]
+    volumes: [n1:/var/lib/quorate, archive:/archive, *config, *roles]
     ports: ["127.0.0.1:6432:6432", "127.0.0.1:6434:6434"]
   n2:
     <<: *node
     hostname: n2
-    volumes: [n2:/var/lib/quorate, archive:/archive]
+    volumes: [n2:/var/lib/quorate, archive:/archive, *config, *roles]
     ports: ["127.0.0.1:6442:6432", "127.0.0.1:6444:6434"]
   n3:
     <<: *node
     hostname: n3
-    volumes: [n3:/var/lib/quorate, archive:/archive]
+    volumes: [n3:/var/lib/quorate, archive:/archive, *config, *roles]
     ports: ["127.0.0.1:6452:6432", "127.0.0.1:6454:6434"]
 
 volumes:
@@ -66,5 +74,3 @@ secrets:
     file: secrets/cluster
   password:
     file: secrets/password
-  document:
-    file: document.toml

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# Runs the Compose file: kills the writer, replaces a volume, restarts all, backs up and recovers.
+# Runs the Compose file: edits the document, replaces a volume, restarts all, backs up and recovers.
 # Needs the image, psql, and an engine for `docker compose`. COMPOSE names another command.
+# With POSTGRES_VERSIONS="OLD NEW", as for images.sh, it also upgrades the major version.
 set -euo pipefail
 read -ra compose <<< "${COMPOSE:-docker compose}"
 export COMPOSE_PROJECT_NAME=quorate-test-$$
 work=$(mktemp -d)
-cp "$(dirname "$0")"/../../packaging/container/{compose.yaml,document.toml} "$work"
+cp -R "$(dirname "$0")"/../../packaging/container/{compose.yaml,config} "$work"
 cd "$work"
 trap '"${compose[@]}" down --volumes --timeout 1; rm -rf "$work"' EXIT
 fail() { "${compose[@]}" logs --tail 15 >&2; echo "FAILED: $*" >&2; exit 1; }
@@ -17,18 +18,36 @@ sql() {
     PGPASSWORD=$(cat secrets/password) psql -XAt -c "$1" \
         "host=localhost,localhost,localhost port=6432,6442,6452 user=postgres connect_timeout=5"
 }
+app_logs_in() {
+    PGPASSWORD=$(cat secrets/roles/app) psql -XAt -c 'SELECT 1' "host=localhost port=6432 user=app"
+}
 is_whole() { "${compose[@]}" exec -T n2 quorate status | grep 'held by 2 of n1, n2 and n3'; }
 is_ready() { "${compose[@]}" exec -T "$1" bash -c "$health"; }
 
-mkdir -m 700 secrets
-openssl rand -hex 32 > secrets/cluster; openssl rand -hex 16 > secrets/password
-chmod 644 secrets/* document.toml
+mkdir -m 700 secrets secrets/roles
+openssl rand -hex 32 > secrets/cluster
+openssl rand -hex 16 > secrets/password
+openssl rand -hex 16 > secrets/roles/app
+chmod -R a+rX secrets/* config
+read -r old new <<< "${POSTGRES_VERSIONS:-}"
+if [ -n "$new" ]; then
+    sed -i "/QUORATE_PEERS:/a \    QUORATE_POSTGRES_BIN: /usr/lib/postgresql/$old/bin" compose.yaml
+fi
 health=$(sed -n 's/^ *- \(exec 3.*\)/\1/p' compose.yaml)
 "${compose[@]}" up -d
 within 120 sql 'CREATE TABLE kept AS SELECT 1 AS step'
 within 60 is_whole
 is_ready n1 || fail "the health check of a ready node"
 [ "$(sql 'SHOW shared_buffers')" = 128MB ] || fail "each node takes the whole host for its own"
+
+echo "The cluster follows files that an editor replaces."
+"${compose[@]}" exec -T n1 quorate config wait
+app_logs_in
+sed -i '$a [postgresql]\nwork_mem = "13MB"' config/document.toml
+sed -i 's/^/new/' secrets/roles/app
+"${compose[@]}" exec -T n1 quorate config wait
+app_logs_in
+[ "$(sql 'SHOW work_mem')" = 13MB ] || fail "work_mem is unchanged"
 
 echo "The writer loses its container and its volume."
 "${compose[@]}" kill n1
@@ -46,8 +65,18 @@ within 120 sql 'INSERT INTO kept VALUES (3)'
 within 120 is_whole
 
 echo "A backup goes to the shared volume."
-"${compose[@]}" exec -T n1 quorate config set archive.to /archive
-"${compose[@]}" exec -T n1 quorate backup
+within 60 "${compose[@]}" exec -T n1 quorate backup
+
+if [ -n "$new" ]; then
+    echo "The cluster upgrades from $old to $new."
+    [[ $(sql 'SHOW server_version') = "$old".* ]] || fail "the cluster did not begin with $old"
+    "${compose[@]}" exec -T n1 quorate upgrade prepare "$new"
+    "${compose[@]}" exec -T n1 quorate upgrade switch
+    "${compose[@]}" exec -T n1 quorate upgrade finish --yes
+    [[ $(sql 'SHOW server_version') = "$new".* ]] || fail "$new does not serve"
+    app_logs_in
+    within 120 is_whole
+fi
 
 echo "Two nodes lose their volumes, and the third recovers."
 "${compose[@]}" kill

@@ -28,10 +28,19 @@ resources: {}
 # For PostgreSQL's parallel queries. What they use of it counts as the pod's memory.
 sharedMemory: 256Mi
 
-# The first cluster document, as TOML. The chart adds `strict_reads = true` and the Service's names
-# as `gateway.certificate_names`, unless you set those. A cluster that exists keeps its own
-# document: change that with `quorate config`.
+# The cluster document, as TOML. The chart adds `strict_reads = true` and the Service's names as
+# `gateway.certificate_names`, unless you set those. A change replaces no pod.
+#   document: |
+#     archive.to = "s3://acme-backups/shop"
+#     roles.shop.password_file = "/etc/quorate/secret/shop"
+#     databases.shop.owner = "shop"
 document: ""
+
+# Whether the cluster follows `document`, and so loses the settings that it lacks. With false, only a
+# new cluster reads it, and `quorate config` makes the changes. With null, a new release follows it,
+# and an existing one continues as it was. Set true or false for `helm template` and Argo CD, which
+# cannot see whether a release exists.
+keepApplied: null
 
 # Settings of each node's quorate.toml, as YAML. Leave the name, the address and the ports alone.
 #   node:

@@ -6,6 +6,7 @@ set -euo pipefail
 if [ "${1:-}" != inside ]; then
     exec unshare --net --pid --fork --kill-child --mount-proc "$0" inside
 fi
+# shellcheck source=tools/package/kubernetes.sh
 source "$(dirname "$0")/kubernetes.sh"
 chart=$(realpath "$(dirname "$0")/../../packaging/chart")
 work=$(mktemp -d)
@@ -20,7 +21,7 @@ expect() {
     [ "$found" = "$3" ] || fail "$1 has $2 = $found, not $3"
 }
 
-# expect_document TOML CONDITION: the first document parses, and meets a condition in Python.
+# expect_document TOML CONDITION: the document parses, and meets a condition in Python.
 expect_document() {
     printf '%s\n' "$1" > given.toml
     helm upgrade db "$chart" --reuse-values --set-file document=given.toml >/dev/null
@@ -29,13 +30,29 @@ expect_document() {
         fail "the document for: $1"
 }
 
+# expect_following RELEASE VALUE: the pods' QUORATE_KEEP_APPLIED.
+expect_following() {
+    expect "statefulset/$1" \
+        '.spec.template.spec.containers[0].env[?(@.name=="QUORATE_KEEP_APPLIED")].value' "$2"
+}
+
+# expect_question ARGUMENT…: Helm fails, and asks for keepApplied.
+expect_question() {
+    grep -q 'set keepApplied' <(helm "$@" 2>&1) || fail "helm $1 has guessed keepApplied"
+}
+
 start_control_plane statefulset,serviceaccount,disruption,job
 kubectl create secret generic db --from-literal cluster="$(openssl rand -hex 32)" --from-literal password=test
-helm lint --strict "$chart" "${given[@]}"
+helm lint --strict "$chart" "${given[@]}" --set keepApplied=true
+expect_question template db "$chart" "${given[@]}"
+helm template db "$chart" "${given[@]}" --set keepApplied=true >/dev/null
 helm install db "$chart" "${given[@]}"
 within 60 kubectl get pod db-0 db-1 db-2
 within 60 kubectl wait --for create pod -l app.kubernetes.io/name=quorate-update
 expect pod/db-0 '.spec.containers[0].resources.limits.memory' 2Gi
+expect_following db true
+revision='.spec.template.metadata.annotations.quorate/revision'
+first_revision=$(kubectl get statefulset db -o "jsonpath={$revision}")
 
 names='"db.shop" in it["gateway"]["certificate_names"]'
 expect_document $'[postgresql]\nwork_mem = "8MB"' "it['strict_reads'] and it['postgresql'] and $names"
@@ -43,6 +60,8 @@ expect_document 'strict_reads = false' "not it['strict_reads']"
 expect_document $'[gateway] # mine\nhold_ms = 9000' "it['gateway']['hold_ms'] and $names"
 expect_document $'[[gateway.access]]\nmethod = "reject"' "it['gateway']['access'] and $names"
 expect_document $'[gateway]\ncertificate_names = ["a"]' "it['gateway']['certificate_names'] == ['a']"
+expect_document $'[roles.shop]\nlogin = false' "it['roles']['shop'] and $names"
+expect statefulset/db "$revision" "$first_revision"
 
 cat > all.yaml <<END
 replicas: 5
@@ -73,21 +92,28 @@ expect pod/db-4 '.spec.containers[*].name' 'quorate side'
 expect pod/db-4 .spec.securityContext.runAsUser ''
 expect pod/db-4 .metadata.labels.team shop
 expect service/db .metadata.annotations.a b
+expect_following db true
 # Only the update's Job may replace a pod, and it cannot run here.
 expect pod/db-2 .metadata.labels.team ''
 
 for wrong in replicas=2 image= secret= replicaCount=3 persistence.size=1Gi storage.storageClass=a \
     'maintenance={db0}' source.archive=a,source.follow=b node.name=a; do
-    if helm template db "$chart" "${given[@]}" --set "$wrong" >/dev/null 2>&1; then
+    if helm template db "$chart" "${given[@]}" --set "keepApplied=true,$wrong" >/dev/null 2>&1; then
         fail "$wrong passes"
     fi
 done
 helm uninstall db
 [ "$(kubectl get persistentvolumeclaims -o name | wc -l)" = 5 ] || fail "claims have gone"
+expect_question install db "$chart" "${given[@]}"
+helm install db "$chart" "${given[@]}" --set keepApplied=false >/dev/null
+expect_following db ''
+helm uninstall db
+helm install new "$chart" "${given[@]}" --namespace new --create-namespace | grep 'follows the value'
 
 if [ -n "${FORMER:-}" ]; then
     for server_side in true false; do
         helm install old "$FORMER" "${given[@]}" --server-side=$server_side >/dev/null
+        resources=$(kubectl get statefulset old -o 'jsonpath={.spec.template.spec.containers[0].resources}')
         if ! refusal=$(helm upgrade old "$chart" --reuse-values 2>&1); then
             [ $server_side = true ] || fail "$refusal"
             remedy=$(grep -o 'kubectl -n shop patch .*' <<< "$refusal") || fail "$refusal"
@@ -95,7 +121,12 @@ if [ -n "${FORMER:-}" ]; then
             helm upgrade old "$chart" --reuse-values >/dev/null
         fi
         expect statefulset/old .spec.updateStrategy.type OnDelete
-        expect statefulset/old '.spec.template.spec.containers[0].resources' '{}'
+        expect statefulset/old '.spec.template.spec.containers[0].resources' "$resources"
+        expect_following old ''
+        helm upgrade old "$chart" "${given[@]}" >/dev/null
+        expect_following old ''
+        helm upgrade old "$chart" --reuse-values --set keepApplied=true >/dev/null
+        expect_following old true
         helm uninstall old
     done
 fi

@@ -3,11 +3,13 @@
 #
 #   tools/package/node.sh IMAGES tools/package/pods.sh [STEP…]
 #
-# The steps follow the manual, and each leaves a whole cluster for the next. Needs psql.
+# The steps follow the manual, and each leaves a whole cluster for the next. Needs psql and
+# pgbench.
 set -euo pipefail
+# shellcheck source=tools/package/kubernetes.sh
 source "$(dirname "$0")/kubernetes.sh"
 chart=${CHART:-$(realpath "$(dirname "$0")/../../packaging/chart")}
-readonly STEPS=(install deleted_writer recover follow from_archive lost_claim upgrade
+readonly STEPS=(install changed_document deleted_writer recover follow from_archive lost_claim upgrade
     upgrade_with_a_pod_down bad_upgrade grow_disks scale)
 readonly CLIENTS=4
 # Seconds after which the load ends, whatever happens to this script.
@@ -18,12 +20,14 @@ readonly CHANGE_MAX=420
 readonly HOLD=30
 # Seconds within which a commit reaches the archive.
 readonly ARCHIVE_LAG=5
+# Seconds within which the kubelet has brought a changed ConfigMap or Secret to all pods.
+readonly PROJECTION_MAX=150
 cd "$WORK"
 export PGUSER=postgres PGPASSWORD=test PGCONNECT_TIMEOUT=5
 
 step_install() {
     kubectl create secret generic db --from-literal cluster="$(openssl rand -hex 32)" \
-        --from-literal password=$PGPASSWORD
+        --from-literal password=$PGPASSWORD --from-literal shop=first
     kubectl create -f - <<END
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -38,8 +42,15 @@ spreadZones: true
 resources: {requests: {cpu: 250m}, limits: {memory: 1Gi}}
 volumes: [{name: archive, persistentVolumeClaim: {claimName: archive}}]
 volumeMounts: [{name: archive, mountPath: /archive}]
+document: |
+  archive.to = "/archive"
+  roles.shop.password_file = "/etc/quorate/secret/shop"
+  databases.shop = {owner = "shop", extensions = ["pg_trgm"]}
 END
     install db
+    kubectl exec db-0 -- quorate config wait
+    as_role shop first "SELECT similarity('a', 'a')"
+    within 120 has_backup
     sql db 'CREATE TABLE kept (id uuid PRIMARY KEY DEFAULT gen_random_uuid())'
     start_load
     kubectl exec db-0 -- quorate ca > ca.crt
@@ -47,6 +58,42 @@ END
     sql db "DO 'BEGIN RAISE LOG ''seen in the output''; END'"
     within 10 has_logged "$(writer)" 'postgresql: .*LOG: *seen in the output'
     kubectl exec db-0 -- grep -qx 'zone = "a"' /var/lib/quorate/node/quorate.toml || fail "no zone"
+}
+
+# Changes a setting, a role and a password. No request may fail meanwhile, and no pod may restart.
+step_changed_document() {
+    local before bench
+    before=$(uids db-0 db-1 db-2)
+    as_role shop first 'CREATE TABLE orders (id uuid PRIMARY KEY DEFAULT gen_random_uuid())'
+    echo 'INSERT INTO orders DEFAULT VALUES' > order.sql
+    # These clients log in with the former password, and stay. pgbench fails after any error.
+    PGPASSWORD=first pgbench --no-vacuum --client $CLIENTS --rate 50 --time $PROJECTION_MAX \
+        --file order.sql --host "$(address db)" --username shop shop > bench.log 2>&1 &
+    bench=$!
+    within 30 as_role shop first 'SELECT 1 / count(*) FROM orders'
+    : > load.log
+    kubectl patch secret db --patch '{"stringData": {"shop": "second", "report": "third"}}'
+    {
+        sed -n '/^document:/,$p' values.yaml
+        echo '  postgresql.work_mem = "13MB"'
+        echo '  roles.report = {password_file = "/etc/quorate/secret/report", member_of = ["shop"]}'
+    } > changed.yaml
+    change -f changed.yaml
+    within $PROJECTION_MAX as_role report third 'SELECT count(*) FROM orders'
+    within 60 as_role shop second 'SELECT 1'
+    kubectl exec db-0 -- quorate config wait
+    [ "$(sql db 'SHOW work_mem')" = 13MB ] || fail "work_mem is unchanged"
+    kill -0 $bench || fail "the load ended before the change: $(cat bench.log)"
+    wait $bench || fail "$(cat bench.log)"
+    grep '^number of' bench.log
+    [ ! -s load.log ] || fail "requests have failed: $(cat load.log)"
+    [ "$(uids db-0 db-1 db-2)" = "$before" ] || fail "a pod was replaced"
+    if as_role shop first 'SELECT 1'; then
+        fail "the former password still works"
+    fi
+    if kubectl exec db-0 -- quorate config set postgresql.work_mem 9MB; then
+        fail "a setting was changed by hand"
+    fi
 }
 
 step_deleted_writer() {
@@ -167,8 +214,6 @@ step_follow() {
 }
 
 step_from_archive() {
-    kubectl exec db-0 -- mkdir -p /archive/shop
-    kubectl exec db-0 -- quorate config set archive.to /archive/shop
     within 120 kubectl exec db-0 -- quorate backup
     # Rows that the archive lacks would be lost with the claims, as the manual says.
     stop_load
@@ -176,7 +221,7 @@ step_from_archive() {
     helm get values db --output yaml > last.yaml
     helm uninstall db
     kubectl delete pvc -l app.kubernetes.io/instance=db
-    install db -f last.yaml --set source.archive=/archive/shop
+    install db -f last.yaml --set source.archive=/archive
     start_load
 }
 
@@ -192,6 +237,8 @@ has_logged() { grep -q "$2" <(kubectl logs "$1" "${@:3}"); }
 uids() { kubectl get pod "$@" -o 'jsonpath={range .items[*]}{.metadata.uid}{"\n"}{end}'; }
 address() { kubectl get service "$1" -o 'jsonpath={.spec.clusterIP}'; }
 sql() { psql -XAtq -h "$(address "$1")" -c "$2"; }
+as_role() { PGUSER=$1 PGPASSWORD=$2 PGDATABASE=shop sql db "$3"; }
+has_backup() { grep -q 'you can restore any moment' <(kubectl exec db-0 -- quorate backup list); }
 
 images() {
     kubectl get pod db-0 db-1 db-2 -o 'jsonpath={range .items[*]}{.spec.containers[0].image}{"\n"}{end}'

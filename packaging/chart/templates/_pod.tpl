@@ -36,6 +36,7 @@ securityContext:
   "QUORATE_SECRET_FILE" "/etc/quorate/secret/cluster"
   "QUORATE_SUPERUSER_PASSWORD_FILE" "/etc/quorate/secret/password"
   "QUORATE_DOCUMENT" "/etc/quorate/first/document.toml"
+  "QUORATE_KEEP_APPLIED" (include "quorate.keepApplied" .)
   "QUORATE_FROM_ARCHIVE" $source.archive
   "QUORATE_FOLLOW" $source.follow }}
 {{- with $source.archiveKey }}

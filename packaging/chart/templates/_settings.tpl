@@ -3,7 +3,30 @@
 the templates write `(.Values.source).archive`, which is empty if `source` is missing.
 */ -}}
 
-{{- /* The first cluster document, with the chart's settings where it lacks them. */ -}}
+{{- /*
+"true" if the cluster follows the document, and otherwise nothing. Only the value can turn that on
+for a cluster that exists, because the document would replace the settings that were made by hand.
+*/ -}}
+{{- define "quorate.keepApplied" -}}
+{{- if kindIs "bool" .Values.keepApplied }}
+{{- ternary "true" "" .Values.keepApplied }}
+{{- else }}
+{{- $choice := "set keepApplied: true makes the cluster follow the value document, and false keeps the settings that it has" }}
+{{- $former := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-document" .Release.Name) }}
+{{- if $former }}
+{{- ternary "true" "" (eq (dig "metadata" "annotations" "quorate/keep-applied" "" $former) "true") }}
+{{- /* With access to Kubernetes, even an empty list is an object. */}}
+{{- else if not (lookup "v1" "ConfigMap" .Release.Namespace "") }}
+{{- fail (printf "without access to Kubernetes, the chart cannot see whether the cluster exists, so %s" $choice) }}
+{{- else if or .Release.IsUpgrade (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-0" .Release.Name)) }}
+{{- fail (printf "this release may have data already, so %s" $choice) }}
+{{- else -}}
+true
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* The cluster document, with the chart's settings where it lacks them. */ -}}
 {{- define "quorate.document" -}}
 {{- $document := .Values.document | default "" }}
 {{- if not (regexMatch `(?m)^\s*strict_reads\s*=` $document) -}}

@@ -158,6 +158,16 @@ mod tests {
 
     const INT_MAX: i128 = i32::MAX as i128;
 
+    #[test]
+    fn a_regions_step_brings_the_warning_forward() {
+        let stepped =
+            |rows: i128| Sequence { increment: 64, ..serial(INT_MAX - 64 * rows) }.finding("shop");
+        assert!(stepped(10_000_001).is_none());
+        let [early, late] = [9_000_000, 900_000].map(|rows| stepped(rows).unwrap());
+        assert!(early.sentence.contains("9000000 values left"), "{early:?}");
+        assert_eq!((early.severity, late.severity), (Severity::Warning, Severity::Critical));
+    }
+
     fn serial(last: i128) -> Sequence {
         let (table, name) = ("public.t".to_owned(), "id".to_owned());
         let column = Some(Column { table, name, bytes: 4, is_identity: false });

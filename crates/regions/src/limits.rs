@@ -78,6 +78,9 @@ pub const CHUNK_SEARCHED_ROWS: usize = 200_000;
 pub const TABLE_READ_WAIT: Duration = Duration::from_secs(3600);
 /// Bytes after which a chunk ends.
 pub const CHUNK_BYTES: usize = 4 << 20;
+/// The same for the first chunk of a connection. Each further one may be twice as large, so that even
+/// a connection that soon fails makes progress.
+pub const FIRST_CHUNK_BYTES: usize = 256 << 10;
 /// Most keys that one transaction repairs, places or judges. Appliers wait meanwhile.
 pub const KEYS_AT_ONCE: usize = 100;
 /// Pause between the end of a comparison and the next one.

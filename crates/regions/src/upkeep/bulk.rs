@@ -72,12 +72,12 @@ pub(crate) async fn load_all(
                 }
                 Err(_) => {}
             }
-            if let Err(error) = &loaded
-                && error.is_interruption()
-                && !suits(&mut db, &table).await?
-            {
+            if loaded.as_ref().is_err_and(Error::is_interruption) {
+                // Only the indexes show whether any rows have arrived.
                 build_indexes(region, &mut db, &name, false).await?;
-                keep_beginning(region, (source, &server), &mut db, &name).await?;
+                if !suits(&mut db, &table).await? {
+                    keep_beginning(region, (source, &server), &mut db, &name).await?;
+                }
                 return loaded.map(drop);
             }
             if let Ok(has_all_rows) = loaded {

@@ -6,7 +6,7 @@ use super::keyless;
 use super::repair::{self, Purpose};
 use crate::error::from_json;
 use crate::home::{json, single};
-use crate::limits::{CHUNK_BYTES, CHUNK_KEYS, CHUNK_SEARCHED_ROWS};
+use crate::limits::{CHUNK_BYTES, CHUNK_KEYS, CHUNK_SEARCHED_ROWS, FIRST_CHUNK_BYTES};
 use crate::questions::Source;
 use crate::rules::migration::may_repair;
 use crate::schema::Table;
@@ -53,11 +53,20 @@ pub(super) struct Reader<'a> {
     begun: Option<(i64, i64)>,
     /// Whether the last chunk differed. The next one is then read without asking for its hash.
     expects_difference: bool,
+    chunk_bytes: usize,
 }
 
 impl<'a> Reader<'a> {
     pub(super) fn new(region: &'a Region, source: &'a Source) -> Self {
-        Self { region, source, connection: None, end: None, begun: None, expects_difference: false }
+        Self {
+            region,
+            source,
+            connection: None,
+            end: None,
+            begun: None,
+            expects_difference: false,
+            chunk_bytes: FIRST_CHUNK_BYTES,
+        }
     }
 
     /// Disconnects until the next walk.
@@ -160,8 +169,12 @@ impl<'a> Reader<'a> {
     ) -> Result<Option<Chunk>, Error> {
         let horizon: i64 = json(db, "SELECT horizon FROM quorate.heartbeat", &[]).await?;
         let since = walk.since.filter(|_| self.source.is_upgraded).map(|at| at.max(horizon));
-        let limits =
-            [since.unwrap_or(horizon).to_string(), CHUNK_KEYS.to_string(), CHUNK_BYTES.to_string()];
+        let limits = [
+            since.unwrap_or(horizon).to_string(),
+            CHUNK_KEYS.to_string(),
+            self.chunk_bytes.to_string(),
+        ];
+        self.chunk_bytes = CHUNK_BYTES.min(2 * self.chunk_bytes);
         let Some(end) = self.end_of(walk).await? else { return Ok(Some(Chunk::default())) };
         let asked =
             [Some(walk.table), walk.after, Some(&limits[0]), Some(&limits[1]), Some(&limits[2])];

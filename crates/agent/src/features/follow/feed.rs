@@ -50,6 +50,11 @@ impl Target for FromSource {
         })
     }
 
+    /// From the start of its segment, a stream on a poor line might never get any further.
+    fn stream_start(&self, timeline: TimelineId, from: Lsn) -> BoxFuture<'_, Lsn> {
+        self.local.stream_start(timeline, from)
+    }
+
     fn asked(&self, timeline: TimelineId, from: Lsn) -> BoxFuture<'_, io::Result<()>> {
         // A foreign standby may be promoted while it streams. A new tunnel checks its new history.
         let is_foreign = self.following.node.parts.consensus.state().lead.partner().is_none();

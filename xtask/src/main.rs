@@ -60,7 +60,7 @@ enum Command {
     /// Run all tests on PostgreSQL 18, and those of failover and the gateway on 15 to 19.
     ///
     /// Takes hours. Each run continues with the tests that have not passed, and writes the results
-    /// to docs/concepts/proof.md.
+    /// to docs/concepts/proof.md and TESTS.md.
     ReleaseCheck(test::release_check::ReleaseCheck),
     /// Run a command until standard input closes, and leave none of its processes behind.
     #[command(hide = true)]

@@ -32,6 +32,8 @@ mod tests;
 
 /// The page that gets the table of results.
 const PROOF: &str = "docs/concepts/proof.md";
+/// The page that gets their commits, and the names of the tests that did not simply pass.
+const TESTS: &str = "TESTS.md";
 /// This program, even after cargo has replaced its file.
 static XTASK: LazyLock<String> = LazyLock::new(|| format!("/proc/{}/exe", std::process::id()));
 
@@ -150,10 +152,15 @@ pub fn release_check(options: &ReleaseCheck) -> Result<()> {
     let report = Report { cases: &cases, journal: &journal };
     let list = dir.join("report.txt");
     fs::write(&list, report.list(usize::MAX))?;
-    let proof = root()?.join(PROOF);
-    fs::write(&proof, report.put_into(&fs::read_to_string(&proof)?)?)?;
+    for (name, part) in [(PROOF, report.table()), (TESTS, report.details())] {
+        let page = root()?.join(name);
+        fs::write(&page, report::put_into(&fs::read_to_string(&page)?, &part).context(name)?)?;
+    }
     println!("\n{}\n{}", report.list(report::NAMES_SHOWN), report.table());
-    println!("wrote the table to {PROOF}, and all names to {}", list.display());
+    println!(
+        "wrote the table to {PROOF}, its commits to {TESTS}, and all names to {}",
+        list.display()
+    );
     done?;
     options.verdict(&cases, &journal)
 }
@@ -165,7 +172,7 @@ fn with_program(commit: &str, version: &str) -> Result<String> {
     Ok(if built == commit { commit.to_owned() } else { format!("{commit} (program {built})") })
 }
 
-/// The commit that is checked out, with `-dirty` if more than the table of results has changed.
+/// The commit that is checked out, with `-dirty` if more than the pages with the results have changed.
 fn commit() -> Result<String> {
     let git = |args: &[&str]| {
         let output = Command::new("git").current_dir(root()?).args(args).output();
@@ -175,5 +182,6 @@ fn commit() -> Result<String> {
     };
     let head = git(&["rev-parse", "--short=8", "HEAD"])?;
     let changed = git(&["diff", "--name-only", "HEAD"])?;
-    Ok(if changed.lines().all(|file| file == PROOF) { head } else { format!("{head}-dirty") })
+    let is_clean = changed.lines().all(|file| [PROOF, TESTS].contains(&file));
+    Ok(if is_clean { head } else { format!("{head}-dirty") })
 }

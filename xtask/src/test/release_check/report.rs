@@ -8,10 +8,10 @@ use anyhow::{Context, Result};
 use super::cases::{Case, Server};
 use super::journal::{Entry, Journal, Outcome, RELEASE};
 
-/// The lines of proof.md between which the results stand.
+/// The lines of a page between which the results stand.
 const BEGIN: &str = "<!-- `cargo xtask release-check` writes from here -->\n";
 const END: &str = "<!-- to here -->\n";
-/// Names for each reason, on the terminal and in the manual.
+/// Names for each reason, on the terminal and in TESTS.md.
 pub const NAMES_SHOWN: usize = 30;
 
 pub struct Report<'a> {
@@ -19,17 +19,20 @@ pub struct Report<'a> {
     pub journal: &'a Journal,
 }
 
+/// The page with `part` in place of its former results.
+pub fn put_into(page: &str, part: &str) -> Result<String> {
+    let missing = |line: &str| format!("the page lacks the line {}: add it", line.trim());
+    let (before, rest) = page.split_once(BEGIN).with_context(|| missing(BEGIN))?;
+    let (_, after) = rest.split_once(END).with_context(|| missing(END))?;
+    Ok(format!("{before}{BEGIN}\n{part}\n{END}{after}"))
+}
+
 impl Report<'_> {
-    /// The page with these results in place of its former ones. It only counts the tests that
-    /// passed after a change. One that failed and passed at one commit had no fix, and is named.
-    pub fn put_into(&self, page: &str) -> Result<String> {
-        let missing = |line: &str| format!("proof.md lacks the line {}: add it", line.trim());
-        let (before, rest) = page.split_once(BEGIN).with_context(|| missing(BEGIN))?;
-        let (_, after) = rest.split_once(END).with_context(|| missing(END))?;
-        let (table, origin) = (self.table(), self.origin());
+    /// The commits behind the table, and the tests that did not simply pass. It only counts the tests
+    /// that passed after a change. One that failed and passed at one commit had no fix, and is named.
+    pub fn details(&self) -> String {
         let open = self.cases.iter().filter(|case| !self.passed_after_change(case));
-        let open = self.by_reason(open, NAMES_SHOWN);
-        Ok(format!("{before}{BEGIN}\n{table}\n{origin}{open}\n{END}{after}"))
+        self.origin() + &self.by_reason(open, NAMES_SHOWN)
     }
 
     /// The verdict, and the counts for each version.

@@ -2,6 +2,7 @@
 
 use super::cases::{MODULES_ON_ALL, Tool, Work};
 use super::process::Launch;
+use super::report::put_into;
 use super::*;
 use crate::test::needs::Unmet;
 use crate::test::suites::Test;
@@ -74,9 +75,9 @@ impl Trial {
         fs::write(self.dir.join("fixed"), "").unwrap();
     }
 
-    fn manual(&self) -> String {
+    fn details(&self) -> String {
         let report = Report { cases: &self.cases, journal: &self.journal("").unwrap() };
-        report.put_into(&fs::read_to_string(root().unwrap().join(PROOF)).unwrap()).unwrap()
+        report.details()
     }
 
     #[track_caller]
@@ -116,18 +117,18 @@ fn a_test_that_passes_without_a_fix_is_named() {
     trial.fix();
     trial.run("aaa");
     trial.reports(&["Both failed and passed at `aaa`\n  - `core broken`"]);
-    assert!(trial.manual().contains("`core broken`"));
+    assert!(trial.details().contains("`core broken`"));
 }
 
 #[test]
-fn the_manual_names_a_failure_until_its_fix_and_then_counts_it() {
+fn the_details_name_a_failure_until_its_fix_and_then_count_it() {
     let mut trial = Trial::new("core", &["broken", "fine"]);
     trial.run("aaa");
-    assert!(trial.manual().contains("Failed at `aaa`\n  - `core broken`"));
+    assert!(trial.details().contains("Failed at `aaa`\n  - `core broken`"));
     trial.fix();
     trial.options.again = true;
     trial.run("bbb");
-    let page = trial.manual();
+    let page = trial.details();
     assert!(page.contains("Of the 2 passes, 2 came from commit `bbb`, and 1 followed"), "{page}");
     assert!(!page.contains("core broken"), "{page}");
 }
@@ -250,11 +251,13 @@ fn the_modules_for_all_versions_exist() {
 fn the_table_replaces_only_its_part_of_the_manual() {
     let trial = Trial::new("core", &["fine"]);
     let report = Report { cases: &trial.cases, journal: &trial.journal("aaa").unwrap() };
-    let page = report.put_into(&fs::read_to_string(root().unwrap().join(PROOF)).unwrap()).unwrap();
+    let read = |name| fs::read_to_string(root().unwrap().join(name)).unwrap();
+    let page = put_into(&read(PROOF), &report.table()).unwrap();
     assert!(page.starts_with("# Proof") && page.contains("\n## Limits"));
     assert!(page.contains(&report.table()));
-    assert_eq!(report.put_into(&page).unwrap(), page);
-    assert!(report.put_into("# Proof").is_err());
+    assert_eq!(put_into(&page, &report.table()).unwrap(), page);
+    assert!(put_into(&read(TESTS), &report.details()).unwrap().contains(&report.details()));
+    assert!(put_into("# Proof", "").is_err());
 }
 
 #[test]

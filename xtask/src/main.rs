@@ -27,6 +27,7 @@ mod release;
 mod run;
 mod scripts;
 mod setup;
+mod site;
 mod supervise;
 mod test;
 mod upgrade;
@@ -110,6 +111,9 @@ enum Command {
     },
     /// Check formatting, lints, licences and the project's own rules. Changes nothing.
     Check,
+    /// Build the manual as a web site with search, into target/site, and check its links.
+    /// Downloads mdBook if it is missing.
+    Site,
     /// Run a benchmark with real processes: failover, suspicion, gateway, reads, stack, size,
     /// backup, distance, continuity, regions, shards, tables, demo, idle, cpu-load.
     Bench {
@@ -153,6 +157,7 @@ fn perform(command: Command) -> Result<()> {
         Command::Compare { args } => compare::compare(&args),
         Command::CalmDay { args } => compare::calm_day(&args),
         Command::Check => check::check(),
+        Command::Site => site::site(),
         Command::Bench { args } => run::bench(&args),
         Command::Performance(options) => performance::performance(&options),
     }

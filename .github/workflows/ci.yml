@@ -22,7 +22,7 @@ jobs:
         with:
           fetch-depth: 0 # The upgrade tests build the last release.
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2 # It downloads other versions of PostgreSQL.
+      - uses: mamba-org/setup-micromamba@v2 # It downloads mdBook, and other versions of PostgreSQL.
       - run: .ci/run
       - uses: actions/upload-artifact@v4
         if: failure()

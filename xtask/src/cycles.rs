@@ -60,7 +60,7 @@ fn imports(src: &Path) -> Result<Imports> {
     for from in &folders {
         let beside = Some(src.join(format!("{from}.rs"))).filter(|file| file.exists());
         for file in sources(&src.join(from))?.into_iter().chain(beside) {
-            if file.ends_with("tests.rs") {
+            if file.to_string_lossy().ends_with("tests.rs") {
                 continue;
             }
             let code = production(&file)?;

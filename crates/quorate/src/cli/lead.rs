@@ -48,7 +48,7 @@ pub struct LeadArgs {
 /// `quorate follow`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct FollowArgs {
-    /// The link port of a node of the leader, if both clusters are no pair yet: host:6433. Asks for
+    /// The link port of a node of the leader, if the two clusters were never linked: host:6433. Asks for
     /// the token of `quorate token --follower`, or reads QUORATE_TOKEN. Or a new connection string for
     /// a foreign source, whose password may be in PGPASSWORD. With --forget, the ID of one of several followers.
     address: Option<String>,

@@ -80,8 +80,8 @@ fn play(pair: &mut Pair, weather: Weather, round: usize, random: &mut Random) ->
         west.nodes().iter().map(|node| node.socket_dir()).all(has_all).then_some(())
     })?;
     ensure!(logged(west, "doing=Cloning") == copies, "a node has copied the database again");
-    // After a fault, both nodes may stream from the leader for a while.
-    let figures = storm.check_bytes((end - before) * (2 + u64::from(round % 4 > 0)), 2)?;
+    // After a reset, both nodes stream from the leader for a while, and each loses what it had not read.
+    let figures = storm.check_bytes(4 * (end - before), 2)?;
     Ok(format!("caught up {} MB after {fault}: {figures}", (end - before) / MB))
 }
 

@@ -112,14 +112,25 @@ fn catch_up(
     let (far, near) = (NODES[round % 3], NODES[(round + 1) % 3]);
     cluster.kill_quorate(far)?;
     let keys: Vec<u64> = (0..MISSED_ITEMS).collect();
-    let value = |key| format!("{round:>5}{key:>5}").repeat(ITEM_BYTES as usize / 10);
+    let value = |key| format!("{round:>5}{key:>5}").repeat(ITEM_BYTES as usize / 10 + 10 * round);
     app.fill(&[cluster.tables_at(near)?], "large", &keys, value)?;
     let storm = Storm::begin(cables(cluster, Some(far)), weather);
     if round % 4 == 3 {
         cluster.power_loss()?;
     }
     cluster.revive()?;
-    cluster.wait_tables_quiet().context("the backlog does not shrink")?;
+    // A power cut may lose hints, so only the sizes show that anti-entropy has done the rest.
+    cluster.wait_until(quorate_e2e::limits::CONVERGE, "the backlog has shrunk", || {
+        let status = cluster.tables_status()?;
+        let largest = |node| {
+            let stored = status["nodes"][node]["report"]["stored"].as_object()?;
+            stored.values().filter_map(|table| table[1].as_u64()).max()
+        };
+        let least = MISSED_ITEMS * (ITEM_BYTES + 100 * round as u64);
+        let sizes = NODES.map(largest);
+        sizes.iter().all(|size| *size == sizes[0] && *size >= Some(least)).then_some(())
+    })?;
+    cluster.wait_tables_quiet()?;
     // A hint and the repairs from both other nodes may each bring an item.
     let figures = storm.check_bytes(3 * MISSED_ITEMS * ITEM_BYTES, 4)?;
     drop(storm);

@@ -35,7 +35,7 @@ fn regions_make_progress_on_a_poor_line() -> Result<()> {
          power cuts, large transactions and migrations"
     ));
     let clusters = vec![("us", Cluster::of(3)), ("eu", newest(1)?)];
-    let mut regions = Regions::whole(SCHEMA, &rules(), clusters)?;
+    let mut regions = Regions::whole(SCHEMA, &RULES, clusters)?;
     let (mut random, began, mut orders) = (Random::new(seed), Instant::now(), Vec::new());
     for round in (0..).take_while(|_| began.elapsed() < duration) {
         let weather = Weather::draw(&mut random, round);
@@ -60,14 +60,6 @@ fn regions_make_progress_on_a_poor_line() -> Result<()> {
     ensure!(regions["us"].value(counted)? == "t", "the stock or the audit differs from the orders");
     scenario.step(format!("{} regions have all {} orders", regions.all.len(), orders.len()));
     Ok(())
-}
-
-/// Release 0.6.0 allows no counter in the table of stock, and must get as far as the storm.
-fn rules() -> Vec<&'static str> {
-    RULES
-        .into_iter()
-        .filter(|_| std::env::var_os("QUORATE_E2E_WITHOUT_COUNTER").is_none())
-        .collect()
 }
 
 /// Each region must get a large transaction and a schema change while the storm goes on.

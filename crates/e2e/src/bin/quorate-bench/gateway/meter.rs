@@ -136,7 +136,7 @@ fn ran(task: &Path) -> Duration {
 }
 
 /// Time of a server: its running processes, and the ended ones that its postmaster has reaped.
-fn server(data: &Path) -> Result<Duration> {
+pub(crate) fn server(data: &Path) -> Result<Duration> {
     let reaped = usage(process::postmaster(data)?)?.reaped;
     let living = process::below(data);
     let of = |pid: &Pid| ran(Path::new(&format!("/proc/{}", pid.as_raw_nonzero())));

@@ -16,6 +16,7 @@ use crate::failover::machine;
 use crate::gateway::meter::{forget_peak, peak, resident};
 use crate::table::{markdown, seconds};
 
+mod costs;
 mod rig;
 
 #[derive(Debug, clap::Args)]
@@ -55,6 +56,8 @@ enum Part {
     Memory,
     /// A third region joins while the others write.
     Join,
+    /// Processor time beside pglogical, which must be installed. Runs only with `--only costs`.
+    Costs,
 }
 
 /// Pause between two probes, and between two writes during the join.
@@ -70,9 +73,13 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let mut rig = Rig::start(&options.build, options.thousands * 1000)?;
     let version = rig.regions["us"].value("SHOW server_version")?;
     println!("{}; PostgreSQL {version}; {}\n\n{SETUP}\n", machine()?, rig.version()?);
+    if options.only.contains(&Part::Costs) {
+        println!("{}", markdown(&costs::HEAD, &costs::measure(&rig, options)?));
+    }
     for part in [Part::Apply, Part::Lag, Part::Memory, Part::Join] {
         let rows = match part {
             _ if !options.only.is_empty() && !options.only.contains(&part) => continue,
+            Part::Costs => continue,
             Part::Apply => apply(&rig, options),
             Part::Lag => lag(&rig, options),
             Part::Memory => memory(&rig, options),

@@ -25,6 +25,7 @@ const LARGE: &str = "
 const LARGE_BYTES: u64 = 7 * MB;
 /// The round in which a third region joins, if the attack lasts that long.
 const JOIN_ROUND: usize = 6;
+const JOIN_WITHIN: Duration = Duration::from_secs(300);
 const ORDER_EVERY: Duration = Duration::from_millis(200);
 
 #[test]
@@ -111,8 +112,17 @@ fn join(regions: &mut Regions, weather: Weather) -> Result<String> {
     regions.wait_streams()?;
     regions.connect(Region::empty("ap", Cluster::of(1))?)?;
     let storm = Storm::begin(regions.cables(), weather);
-    regions.join_last().context("the join does not end")?;
-    Ok(format!("ap has joined: {} MB", storm.carried() / MB))
+    if let Err(error) = regions.join_last() {
+        // The join goes on by itself after the harness has stopped waiting for the command.
+        ensure!(format!("{error:#}").contains("did not end within"), error);
+        let ap = &regions["ap"];
+        let is_active =
+            || ap.value("SELECT stage FROM quorate.home").ok().filter(|it| it == "active");
+        ap.cluster.wait_until(JOIN_WITHIN, "the join ends", is_active)?;
+        regions.wait_streams()?;
+    }
+    // The rows are recent, so after the load each region sends them again, with their versions.
+    Ok(format!("ap has joined: {}", storm.check_bytes(4 * LARGE_BYTES, 6)?))
 }
 
 /// Runs `work` while each region takes orders. Adds the acknowledged ones.

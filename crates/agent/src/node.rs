@@ -127,7 +127,7 @@ impl Node {
         if matches!(change, Change::AddToken { .. }) {
             return Box::pin(self.propose_token(change)).await;
         }
-        self.parts.consensus.propose(Command { at: wall_millis(), change }).await
+        Box::pin(self.parts.consensus.propose(Command { at: wall_millis(), change })).await
     }
 
     /// A script asks for a token just when a join moves the coordinator, so an unknown outcome gets

@@ -126,7 +126,7 @@ pub async fn force_epoch(
     );
     let because = Because::new("op-recover", text);
     let survivor = config.file.name;
-    let mut answers = vec![write_state(&consensus, before).await?];
+    let mut answers = vec![Box::pin(write_state(&consensus, before)).await?];
     for change in changes.into_iter().chain([Change::ForceEpoch { survivor, because }]) {
         answers.push(consensus.propose(Command { at: wall_millis(), change }).await?);
     }

@@ -98,7 +98,10 @@ fn busy_item(
         all.into_iter().map(|it| it.join().expect("a client panicked")).sum::<Result<u64>>()
     })?;
     let item = app.ask(at[0], "GetItem", &json!({ "TableName": "agreed", "Key": key }))?;
-    ensure!(item["Item"]["v"]["N"] == done.to_string(), "{done} updates have left {item}");
+    ensure!(
+        item["Item"]["v"] == json!({ "N": done.to_string() }),
+        "{done} updates have left {item}"
+    );
     Ok(format!("{done} of {} updates of one item are done, the others throttled", 2 * BUSY_CLIENTS))
 }
 

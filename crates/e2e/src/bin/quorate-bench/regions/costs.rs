@@ -132,10 +132,17 @@ impl Pglogical {
             anyhow::Ok(server)
         };
         let servers = [start("source")?, start("target")?];
+        // Only recent minor versions restrict the output plugins.
+        if !servers[0].sql(&["SELECT current_setting('output_plugin_libraries', true)"])?.is_empty()
+        {
+            let allow = "ALTER SYSTEM SET output_plugin_libraries = pglogical_output";
+            servers[0].sql(&[allow, "SELECT pg_reload_conf()"])?;
+        }
         servers[0]
             .sql(&["SELECT pglogical.replication_set_add_all_tables('default', '{public}')"])?;
         servers[1].sql(&[
             &format!("SELECT pglogical.create_subscription('s', '{}')", address("source")),
+            "SET statement_timeout = '1min'",
             "SELECT pglogical.wait_for_subscription_sync_complete('s')",
         ])?;
         Ok(Self { servers, _dir: dir })

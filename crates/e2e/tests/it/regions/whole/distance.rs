@@ -22,7 +22,8 @@ const LARGE: &str = "
     INSERT INTO picture SELECT i, (
         SELECT string_agg(encode(sha512((i * 99 + j)::text::bytea), 'base64'), '') FROM generate_series(1, 16) j)
     FROM generate_series(1, 5000) i";
-const LARGE_BYTES: u64 = 7 * MB;
+/// Its size on the line, rounded up.
+const LARGE_BYTES: u64 = 8 * MB;
 /// The round in which a third region joins, if the attack lasts that long.
 const JOIN_ROUND: usize = 6;
 const JOIN_WITHIN: Duration = Duration::from_secs(300);

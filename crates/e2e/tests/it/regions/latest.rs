@@ -77,12 +77,12 @@ fn two_regions_end_equal_after_a_partition() -> Result<()> {
     us.wait_for(
         CONFLICTS,
         "1 update_origin_differs t, 2 delete_origin_differs t, 3 update_deleted t, \
-         4 delete_missing t, 5 update_deleted f, 8 insert_exists f, 9 insert_exists t",
+         5 update_deleted f, 8 insert_exists f, 9 insert_exists t",
     )?;
     eu.wait_for(
         CONFLICTS,
         "1 update_origin_differs f, 2 update_deleted f, 3 delete_origin_differs f, \
-         4 delete_missing f, 5 delete_origin_differs t, 8 insert_exists t, 9 insert_deleted f",
+         5 delete_origin_differs t, 8 insert_exists t, 9 insert_deleted f",
     )?;
     let listed = eu.command(&["conflicts", "--most", "2"])?;
     ensure!(

@@ -349,7 +349,8 @@ impl Applier<'_> {
         let only_seems_deleted = decision.applies
             && locked.state.row.is_none()
             && change.old.as_ref().is_some_and(|old| locked.visible_row() == Some(old));
-        if let Some(kind) = decision.conflict.filter(|_| !is_joining && !only_seems_deleted) {
+        let conflict = decision.to_record(table.rule.judge().is_some());
+        if let Some(kind) = conflict.filter(|_| !is_joining && !only_seems_deleted) {
             let because = explain(&table.rule, (&change.new.version).max(&locked.state.version));
             let mut record =
                 Record::new(kind, decision.applies, because, &locked.state, &change.new);

@@ -19,8 +19,18 @@ pub struct Change {
 pub struct Decision {
     /// Whether the change replaces what this region has.
     pub applies: bool,
-    /// The kind of conflict to record, by PostgreSQL's names. `insert_deleted` has none there.
+    /// The kind of conflict, by PostgreSQL's names. `insert_deleted` has none there.
     pub conflict: Option<&'static str>,
+    /// Whether both regions have made the same change, so that it does not matter which one wins.
+    pub is_equal: bool,
+}
+
+impl Decision {
+    /// The conflict to record. A judge needs the equal changes too: they show which versions a region
+    /// has seen.
+    pub fn to_record(self, has_judge: bool) -> Option<&'static str> {
+        self.conflict.filter(|_| has_judge || !self.is_equal)
+    }
 }
 
 /// Decides about a change from a stream. `merged` has the places of merged columns: their
@@ -39,8 +49,8 @@ pub fn decide(change: &Change, local: &State, merged: &[usize]) -> Decision {
     let is_expected = applies && is_local(old);
     // A copy has brought this change, or a later one of the same region.
     let is_repeated = local.version.region == new.version.region && local.version >= new.version;
-    // Both regions have made the same change, so it does not matter which one wins.
     let is_equal = is_local(&new.row);
+    let is_merged = !merged.is_empty() && local.row.is_some() && is_equal;
     let is_known = local.version != Version::default();
     let kind = match (old.is_some(), new.row.is_some(), local.row.is_some()) {
         (false, _, true) => "insert_exists",
@@ -51,7 +61,8 @@ pub fn decide(change: &Change, local: &State, merged: &[usize]) -> Decision {
         (true, false, true) => "delete_origin_differs",
         (true, false, false) => "delete_missing",
     };
-    Decision { applies, conflict: (!is_expected && !is_repeated && !is_equal).then_some(kind) }
+    let conflict = (!is_expected && !is_repeated && !is_merged).then_some(kind);
+    Decision { applies, conflict, is_equal }
 }
 
 /// The regions of a repair.
@@ -127,7 +138,7 @@ mod tests {
         merged: &[usize],
     ) -> (bool, Option<&'static str>) {
         let decision = decide(&Change { old: row(old), new }, &local, merged);
-        (decision.applies, decision.conflict)
+        (decision.applies, decision.to_record(false))
     }
 
     #[test]

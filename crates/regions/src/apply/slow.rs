@@ -349,7 +349,7 @@ impl Applier<'_> {
         let only_seems_deleted = decision.applies
             && locked.state.row.is_none()
             && change.old.as_ref().is_some_and(|old| locked.visible_row() == Some(old));
-        let conflict = decision.to_record(table.rule.judge().is_some());
+        let conflict = decision.to_record(table.rule.judge().is_some(), table.may_draw_keys());
         if let Some(kind) = conflict.filter(|_| !is_joining && !only_seems_deleted) {
             let because = explain(&table.rule, (&change.new.version).max(&locked.state.version));
             let mut record =

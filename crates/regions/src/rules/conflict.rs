@@ -27,9 +27,11 @@ pub struct Decision {
 
 impl Decision {
     /// The conflict to record. A judge needs the equal changes too: they show which versions a region
-    /// has seen.
-    pub fn to_record(self, has_judge: bool) -> Option<&'static str> {
-        self.conflict.filter(|_| has_judge || !self.is_equal)
+    /// has seen. And equal rows whose key may come from a sequence can be two facts, of which one is
+    /// lost.
+    pub fn to_record(self, has_judge: bool, may_draw_keys: bool) -> Option<&'static str> {
+        let may_be_two = may_draw_keys && self.conflict == Some("insert_exists");
+        self.conflict.filter(|_| has_judge || may_be_two || !self.is_equal)
     }
 }
 
@@ -138,7 +140,7 @@ mod tests {
         merged: &[usize],
     ) -> (bool, Option<&'static str>) {
         let decision = decide(&Change { old: row(old), new }, &local, merged);
-        (decision.applies, decision.to_record(false))
+        (decision.applies, decision.to_record(false, false))
     }
 
     #[test]

@@ -128,6 +128,13 @@ impl Table {
         self.key_places().filter(|at| is_generated(&self.columns[*at])).collect()
     }
 
+    /// Whether a sequence may give a column of the key. An application can draw any number from one.
+    pub(crate) fn may_draw_keys(&self) -> bool {
+        let numbers = ["smallint", "integer", "bigint", "numeric"];
+        let mut key = self.key_places().map(|at| &self.columns[at]);
+        key.any(|column| column.is_serial || numbers.contains(&column.type_name.as_str()))
+    }
+
     /// Whether two regions can store one fact under two keys, in rows that collide.
     pub(crate) fn may_have_twins(&self) -> bool {
         !self.collisions.is_empty() && !self.meaningless().is_empty()

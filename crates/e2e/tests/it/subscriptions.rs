@@ -4,14 +4,17 @@ use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use quorate_e2e::binary::Ports;
 use quorate_e2e::cable::{Affected, Mode};
+use quorate_e2e::cluster::free_port;
 use quorate_e2e::plain_server::PlainServer;
 use quorate_e2e::wire::Session;
-use quorate_e2e::workload::Login;
+use quorate_e2e::workload::{Login, sql_through};
 use quorate_e2e::{Cluster, Scenario, limits, local, postgres};
 use rustix::process::Signal;
 use serde_json::Value;
 
+use crate::backups::archive;
 use crate::common::ask;
 use crate::slots::session;
 
@@ -246,4 +249,42 @@ fn each_way_to_lose_rows_is_reported_and_switchovers_lose_none() -> Result<()> {
         publisher.check(&cluster)?;
     }
     cluster.check_logs()
+}
+
+#[test]
+#[ignore = "long, 2 min"]
+fn a_restored_cluster_takes_the_slot_only_from_one_that_has_ended() -> Result<()> {
+    const STATE: &str = "SELECT concat_ws(' ', subenabled, subslotname) FROM pg_subscription";
+    let _scenario = Scenario::new(
+        "a staging copy of a subscriber cannot use or drop the publisher's slot, and a cluster that \
+         replaces the lost subscriber continues with it",
+    );
+    let mut cluster = Cluster::of(1).start()?;
+    let publisher = Publisher::start(&cluster)?;
+    let dir = archive(&cluster, "")?;
+    cluster.command_until_done("n1", &["backup"])?;
+    let (dir, bin) = (dir.display().to_string(), postgres::bin_dir()?.display().to_string());
+    let from = ["--from-archive", &dir, "--postgres-bin", &bin, "--archive-to", "none", "--yes"];
+
+    let staging = cluster.guest_dir("g1");
+    let ports = Ports { link: free_port()?, gateway: free_port()?, web: free_port()? };
+    let answer = cluster.binary().init_from(&staging, "g1", ports, &from)?;
+    let notes = answer["document_notes"].to_string();
+    ensure!(notes.contains("subscription Orders in database shop is disabled"), "{notes}");
+    let guest = cluster.start_guest("g1")?;
+    let login = Login { database: "shop".to_owned(), ..cluster.login().clone() };
+    let gateway = ([127, 0, 0, 1], ports.gateway).into();
+    let state = cluster.wait_until(limits::START, "the copy serves clients", || {
+        sql_through(&login, gateway, STATE).ok()
+    })?;
+    ensure!(state == [[Some("f".to_owned())]], "{state:?}");
+    sql_through(&login, gateway, "DROP SUBSCRIPTION \"Orders\"")?;
+    drop(guest);
+    publisher.check(&cluster)?;
+
+    cluster.command_until_done("n1", &["backup"])?;
+    cluster.destroy_hosts()?;
+    cluster.init_from(&from)?;
+    wait_value(&cluster, STATE, "t orders")?;
+    publisher.check(&cluster)
 }

@@ -1,4 +1,4 @@
-//! Lists the subscriptions of all databases.
+//! Reads and changes the subscriptions of all databases.
 
 use quorate_core::gateway::SynchronousCommit;
 
@@ -15,6 +15,11 @@ const SUBSCRIPTIONS: &str = "
 const OUTDATED: &str = "
     SELECT s.oid FROM pg_subscription s JOIN pg_stat_subscription w ON subid = s.oid JOIN pg_stat_activity USING (pid)
     WHERE w.relid IS NULL AND age(s.xmin) BETWEEN 0 AND age(backend_xid)";
+
+/// `ALTER SUBSCRIPTION` changes the same columns, but needs a connection to each database, which may
+/// allow none, and runs its event triggers.
+const DETACH: &str = "
+    BEGIN READ WRITE; UPDATE pg_subscription SET subenabled = false, subslotname = NULL; COMMIT";
 
 /// A row of `pg_subscription`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,6 +54,15 @@ impl Admin {
             })
         };
         rows.iter().map(read).collect()
+    }
+
+    /// Disables all subscriptions of a restored server that runs none, and removes their slots' names.
+    /// `DROP SUBSCRIPTION` then leaves the publisher's slot alone.
+    ///
+    /// # Errors
+    /// [`Error::Connect`], [`Error::Sql`].
+    pub async fn detach_subscriptions(&self) -> Result<(), Error> {
+        self.superuser().await.ask("detach its subscriptions", DETACH).await.map(drop)
     }
 
     /// The OIDs of the subscriptions that apply a transaction which began before their last change.

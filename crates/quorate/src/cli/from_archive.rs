@@ -14,7 +14,7 @@ use quorate_core::document::Document;
 use quorate_core::state::Change;
 use quorate_core::{Because, NodeId, TimelineId};
 use quorate_link::Authority;
-use quorate_postgres::{Admin, ServerOptions, discard_restore, replacement};
+use quorate_postgres::{Admin, ServerOptions, Subscription, discard_restore, replacement};
 use quorate_regions::FORMER_SCHEMA;
 use quorate_server::config::{Config, ConfigFile, FILE, passable_dir};
 use serde_json::json;
@@ -61,8 +61,8 @@ These do not come back:
   slots            consumers of replication slots must start over
   access keys      applications of quorum tables need new ones: quorate tables key create
   other data       the rows of unlogged tables
-Subscriptions in the restored databases continue when the node runs, but their publishers
-do not send again what the former cluster had confirmed: compare those tables.";
+Enabled subscriptions continue when the node runs, but their publishers do not send again
+what the former cluster had confirmed: compare those tables.";
 
 /// A restore that is planned. Nothing has changed yet.
 pub(super) struct Restoration {
@@ -177,6 +177,7 @@ impl Restoration {
         let sealed = async {
             watch.after().await?;
             probe(global, new_archive, true).await?;
+            notes.extend(Box::pin(detach_subscriptions(global, &shown, &watch)).await?);
             if let Some(database) = &exchanged {
                 notes.push(Box::pin(dissolve_region(&shown, database)).await);
             }
@@ -244,6 +245,28 @@ pub(super) async fn probe(
              --archive-to, or start without an archive with --archive-to none"
         )
     })
+}
+
+/// Keeps a copy away from the replication slots of a cluster that still runs, which would never receive
+/// the changes that the copy has consumed. Returns a note for each subscription.
+async fn detach_subscriptions(
+    global: &Global,
+    shown: &Shown,
+    watch: &Watch,
+) -> Result<Vec<String>> {
+    let admin = Admin::new(Arc::new(shown.past.options.clone()));
+    let subscriptions = admin.subscriptions().await.map_err(hinted)?;
+    if subscriptions.is_empty() || !watch.still_runs(global).await? {
+        return Ok(Vec::new());
+    }
+    admin.detach_subscriptions().await.map_err(hinted)?;
+    let note = |Subscription { name, database, .. }| {
+        format!(
+            "subscription {name} in database {database} is disabled and has no replication slot, \
+             because the former cluster still runs and needs that slot"
+        )
+    };
+    Ok(subscriptions.into_iter().map(note).collect())
 }
 
 /// Makes a region's database an ordinary one, in which every migration works. Returns a note.

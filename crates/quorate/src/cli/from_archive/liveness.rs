@@ -42,7 +42,32 @@ impl Watch {
     /// Waits for the next sign of life if one may still come, and asks the operator if it does.
     /// Returns whether it came.
     pub(super) async fn before(&mut self, global: &Global) -> Result<bool> {
-        let Some(head) = self.head.clone().filter(|_| !self.is_accepted) else { return Ok(false) };
+        let is_alive = !self.is_accepted && self.awaits_sign(global).await?;
+        if is_alive {
+            self.ask()?;
+        }
+        Ok(is_alive)
+    }
+
+    /// Asks the operator if the archive has changed during the restore.
+    pub(super) async fn after(&mut self) -> Result<()> {
+        if !self.is_accepted && self.has_changed().await? { self.ask() } else { Ok(()) }
+    }
+
+    /// Whether the former cluster runs. After `--yes`, only this call waits for its sign of life.
+    pub(super) async fn still_runs(&self, global: &Global) -> Result<bool> {
+        Ok(self.is_accepted && (self.has_changed().await? || self.awaits_sign(global).await?))
+    }
+
+    /// Version 0.2.0 stores no sign of life but its WAL.
+    async fn has_changed(&self) -> Result<bool> {
+        let now = archive::apart(&self.store, |store| quorate_backup::catalog(&**store)).await?;
+        Ok(now.head != self.head || end(&now) != self.end)
+    }
+
+    /// Returns whether a new sign of life came.
+    async fn awaits_sign(&self, global: &Global) -> Result<bool> {
+        let Some(head) = &self.head else { return Ok(false) };
         let age = Duration::from_millis(wall_millis().saturating_sub(head.at));
         let next = if head.stopped { Duration::ZERO } else { Duration::from_millis(HEAD_EVERY_MS) };
         let until = Instant::now() + if age < STALE { next + GRACE } else { Duration::ZERO };
@@ -51,23 +76,10 @@ impl Watch {
             show(global, &format!("checking that the former cluster has ended: {}", seconds(left)));
             tokio::time::sleep(LOOK).await;
             let now = archive::apart(&self.store, |store| quorate_backup::head(&**store)).await?;
-            is_alive = now.as_ref() != Some(&head);
+            is_alive = now.as_ref() != Some(head);
         }
         show(global, "");
-        if is_alive {
-            self.ask()?;
-        }
         Ok(is_alive)
-    }
-
-    /// Asks the operator if the archive has changed during the restore. Version 0.2.0 stores no sign
-    /// of life but its WAL.
-    pub(super) async fn after(&mut self) -> Result<()> {
-        if self.is_accepted {
-            return Ok(());
-        }
-        let now = archive::apart(&self.store, |store| quorate_backup::catalog(&**store)).await?;
-        if now.head == self.head && end(&now) == self.end { Ok(()) } else { self.ask() }
     }
 
     fn ask(&mut self) -> Result<()> {

@@ -14,6 +14,10 @@ type Id = (u32, u32);
 
 /// Lower numbers are those of catalogs.
 const FIRST_USERS_OID: u32 = 16384;
+/// Stands for the OID of any table that neither the writer nor a backup knows.
+const UNKNOWN: u32 = 0;
+/// The file of `pg_type`, until `VACUUM FULL` rewrites it.
+const TYPES_FILE: u32 = 1247;
 
 /// One transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -49,7 +53,9 @@ pub struct TableChange {
 #[derive(Debug)]
 pub(crate) struct List {
     tables: BTreeMap<Id, TableFiles>,
-    /// Those that exist now.
+    /// The names of their databases.
+    databases: BTreeMap<u32, String>,
+    /// The tables that exist now.
     live: BTreeSet<Id>,
     /// The tables of all known files. `None` for a TOAST table or an index.
     files: BTreeMap<Relation, Option<Id>>,
@@ -78,9 +84,17 @@ impl List {
                 .relations()
                 .map(move |file| (file, (table.heap() == Some(file)).then(|| id(table))))
         });
+        let ids = |wanted: &Wanted| {
+            let tables = wanted.tables(&all).into_iter();
+            let is_database = matches!(wanted, Wanted::Database(_));
+            let unknown =
+                tables.clone().filter(|_| is_database).map(|it| (it.database_oid, UNKNOWN));
+            tables.map(id).chain(unknown).collect()
+        };
         Self {
             files: files.collect(),
-            only: only.map(|wanted| wanted.tables(&all).into_iter().map(id).collect()),
+            only: only.map(ids),
+            databases: all.iter().map(|it| (it.database_oid, it.database.clone())).collect(),
             tables: all.into_iter().map(|table| (id(&table), table)).collect(),
             live: live_ids,
             most,
@@ -105,7 +119,7 @@ impl List {
         }
         let mut changes = self.changes(changed);
         if let Some(only) = &self.only {
-            changes.retain(|id, _| id.is_some_and(|id| only.contains(&id)));
+            changes.retain(|id, _| only.contains(id));
         }
         let rows = changes.values().map(|it| it.inserted + it.updated + it.deleted).sum();
         let drops = changes.values().any(|it| it.is_dropped || it.is_truncated);
@@ -131,60 +145,63 @@ impl List {
         self.drops.into_values().collect()
     }
 
-    fn changes(&self, changed: &Changed) -> BTreeMap<Option<Id>, TableChange> {
-        let mut all: BTreeMap<Option<Id>, TableChange> = BTreeMap::new();
+    fn changes(&self, changed: &Changed) -> BTreeMap<Id, TableChange> {
+        let mut all: BTreeMap<Id, TableChange> = BTreeMap::new();
         for (file, rows) in changed.rows.iter().filter(|(file, _)| file.2 >= FIRST_USERS_OID) {
             let table = self.files.get(file);
             if table != Some(&None) {
-                let change = all.entry(table.copied().flatten()).or_default();
+                let change =
+                    all.entry(table.copied().flatten().unwrap_or((file.1, UNKNOWN))).or_default();
                 change.inserted += rows.inserted;
                 change.updated += rows.updated;
                 change.deleted += rows.deleted;
             }
         }
-        let is_unknown = changed.dropped.iter().any(|file| !self.files.contains_key(file));
+        let unknown = changed.dropped.iter().find(|file| !self.files.contains_key(file));
+        let is_unknown = unknown.is_some();
         // A new file may be that of a new table, unless an unknown one has gone for it.
         let files = changed.dropped.iter().chain(changed.created.iter().filter(|_| is_unknown));
         let known = files.filter_map(|file| *self.files.get(file)?);
         let mut known: BTreeSet<Id> = known.filter(|id| changed.locked.contains(id)).collect();
         // A file that was made after the last backup, and is gone now, shows its table only by the lock.
-        if is_unknown && known.is_empty() {
+        if let Some(file) = unknown.filter(|_| known.is_empty()) {
             let fits = |id: &&Id| !self.live.contains(id) || !changed.created.is_empty();
             known.extend(
                 changed.locked.iter().filter(|id| self.tables.contains_key(id)).filter(fits),
             );
-            if changed.created.is_empty()
-                && !changed.locked.iter().any(|id| self.tables.contains_key(id))
-            {
-                all.entry(None).or_default().is_dropped = true;
+            // DROP INDEX locks a remaining table, and so does the drop of a table with a foreign key.
+            // Only the latter removes a row type.
+            let locks_known = changed.locked.iter().any(|id| self.tables.contains_key(id));
+            let drops_type =
+                changed.rows.iter().any(|(of, it)| of.2 == TYPES_FILE && it.deleted > 0);
+            if changed.created.is_empty() && known.is_empty() && (drops_type || !locks_known) {
+                all.entry((file.1, UNKNOWN)).or_default().is_dropped = true;
             }
         }
         for id in known {
             let is_replaced = self.live.contains(&id) || !changed.created.is_empty();
-            let change = all.entry(Some(id)).or_default();
+            let change = all.entry(id).or_default();
             (change.is_truncated, change.is_dropped) = (is_replaced, !is_replaced);
         }
         all
     }
 
     /// The tables that outlive a transaction's drops: they exist now, or it has left them a partition.
-    fn remaining(&self, changes: &BTreeMap<Option<Id>, TableChange>) -> BTreeSet<Id> {
+    fn remaining(&self, changes: &BTreeMap<Id, TableChange>) -> BTreeSet<Id> {
         if !changes.values().any(|change| change.is_dropped) {
             return BTreeSet::new();
         }
-        let left = self
-            .tables
-            .iter()
-            .filter(|(id, it)| it.file.is_some() && !changes.contains_key(&Some(**id)));
+        let left =
+            self.tables.iter().filter(|(id, it)| it.file.is_some() && !changes.contains_key(*id));
         let parents = left.filter_map(|(_, it)| Some((it.database_oid, *it.parents.first()?)));
         parents.chain(self.live.iter().copied()).collect()
     }
 
-    fn named(&self, changes: BTreeMap<Option<Id>, TableChange>) -> Vec<TableChange> {
+    fn named(&self, changes: BTreeMap<Id, TableChange>) -> Vec<TableChange> {
         let mut all: BTreeMap<_, TableChange> = BTreeMap::new();
         let remaining = self.remaining(&changes);
         for (id, change) in changes {
-            let mut table = id.and_then(|id| self.tables.get(&id));
+            let mut table = self.tables.get(&id);
             // Only a partitioned table has no file. A partition that was dropped alone keeps its name.
             while let Some(parent) =
                 table.and_then(|it| self.tables.get(&(it.database_oid, *it.parents.first()?)))
@@ -194,8 +211,8 @@ impl List {
             {
                 table = Some(parent);
             }
-            let (database, table) =
-                table.map(|it| (it.database.clone(), Name::of(it).to_string())).unzip();
+            let database = self.databases.get(&id.0).cloned();
+            let table = table.map(|it| Name::of(it).to_string());
             let sum = all.entry((database.clone(), table.clone())).or_default();
             *sum = TableChange {
                 database,

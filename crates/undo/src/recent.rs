@@ -72,7 +72,10 @@ impl Search {
         let former = backups.iter().flat_map(|backup| indexed_tables(store, backup)).collect();
         let mut list = List::new(former, live, self.only.as_ref(), self.lines.into());
         if list.lacks_table() {
-            return Err(Error::refused("neither the writer nor a backup has such a table"));
+            return Err(Error::refused(
+                "neither the writer nor a backup has such a table. If it was created after the last \
+                 backup and has been dropped since, `quorate undo --list` shows it as an unknown table",
+            ));
         }
         let mut is_late = false;
         quorate_backup::commits(store, &catalog.listing, &backups[0], progress, |commit| {

@@ -134,3 +134,22 @@ fn a_dropped_partition_returns_to_its_table_and_the_list_names_what_was_dropped(
     ensure!(listed.contains("public.logs: dropped"), "{listed}");
     Ok(())
 }
+
+#[test]
+#[ignore = "long, 1 min"]
+fn the_list_has_the_drop_of_a_table_that_no_backup_knows() -> Result<()> {
+    let cluster = backed_up(SHOP)?;
+    sql(&cluster, "CREATE TABLE vouchers (customer int REFERENCES customers)")?;
+    sql(&cluster, "CREATE INDEX recent ON customers (id)")?;
+    transaction(&cluster, "DROP INDEX recent")?;
+    let id = transaction(&cluster, "DROP TABLE vouchers")?;
+    let database = sql(&cluster, "SELECT current_database()")?;
+    for filter in [&[][..], &["--database", &database]] {
+        let listed = cluster.says("n1", &[&["undo", "--list"], filter].concat())?;
+        let drops = Vec::from_iter(listed.lines().filter(|line| line.ends_with("dropped")));
+        ensure!(drops.len() == 1 && drops[0].ends_with("an unknown table: dropped"), "{listed}");
+        let words = Vec::from_iter(drops[0].split_whitespace());
+        ensure!(words.contains(&id.as_str()) && words.contains(&database.as_str()), "{listed}");
+    }
+    Ok(())
+}

@@ -282,7 +282,7 @@ impl Database {
         } else if self.directory.is_incomplete() {
             self.directory.put_mark_that_says(REWOUND, FED)?;
         }
-        self.config.note_start(settings);
+        self.config.note_start(self.config.reset_low_limits(settings, &control)?);
         self.directory.keep_unlogged(&control).await;
         // The start hides that a primary made the last checkpoint. `keep_bookmarks` reports failures.
         let _ = self.transfers.bookmark(None).await;

@@ -1,5 +1,6 @@
 //! The other files of a data directory, and the disks below it.
 
+pub(crate) mod altered_limits;
 pub(crate) mod beside;
 pub(crate) mod conf;
 pub(crate) mod contents;

@@ -56,6 +56,7 @@ pub use base::outgoing_ports::outgoing_ports;
 pub use base::preload::{SHARED_PRELOAD, preloaded_libraries};
 pub use base::target::Target;
 pub use base::{PORT, ROLE, SUPERUSER};
+pub use datadir::altered_limits::{AlteredLimits, remove_low_limits};
 pub use datadir::beside::SPARE_MEMORY;
 pub use datadir::conf::{
     Settings, SynchronousCommit, WalLevel, Written, check as check_setting, judge as judge_setting,

@@ -290,6 +290,27 @@ impl Config {
         !self.kept().is_empty()
     }
 
+    /// Resets what `ALTER SYSTEM` has set below the writer's values. Returns the settings with its
+    /// other values for those limits.
+    pub(super) fn reset_low_limits(
+        &self,
+        mut settings: Settings,
+        control: &ControlData,
+    ) -> Result<Settings, Error> {
+        let limits = at_least_the_writers(self.options.install.major()).into_iter();
+        let least = limits.filter_map(|(field, name, _)| Some((name, *control.least.get(field)?)));
+        let altered = quorate_postgres::remove_low_limits(&self.options, &least.collect())?;
+        for name in altered.removed {
+            tracing::warn!(
+                "reset the {name} of ALTER SYSTEM, because a standby cannot run with a lower value \
+                 than the writer: use `quorate config set postgresql.{name}` instead"
+            );
+        }
+        let kept = altered.kept.into_iter();
+        settings.parameters.extend(kept.map(|(name, value)| (name.to_owned(), value.to_string())));
+        Ok(settings)
+    }
+
     /// Remembers the settings with which the server is about to start.
     pub(super) fn note_start(&self, settings: Settings) {
         *self.started_with.lock().unwrap_or_else(PoisonError::into_inner) = Some(settings);

@@ -108,6 +108,27 @@ fn standbys_with_less_than_the_writer() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn a_lower_limit_of_alter_system_stops_no_standby() -> Result<()> {
+    let scenario = Scenario::new(
+        "ALTER SYSTEM has set max_connections on the writer, and the cluster document then raises \
+         it further: after a rolling restart, all nodes replay with the document's value",
+    );
+    let cluster = Cluster::of(3).start()?;
+    let workload = cluster.workload(patient(), &[]);
+    let writer = cluster.wait_healthy()?.writer.unwrap_or_default();
+    let socket = cluster.node(&writer)?.socket_dir();
+    let gateway = cluster.node(&writer)?.gateway();
+    sql_through(cluster.login(), gateway, "ALTER SYSTEM SET max_connections = 120")?;
+    cluster.apply(&writer, "[postgresql]\nmax_connections = \"130\"\n")?;
+    cluster.command_until_done(&writer, &["restart", "--rolling"])?;
+    cluster.wait_until(limits::REJOIN, "the former writer has 130 too", || {
+        (local::one(&socket, "SHOW max_connections").ok()? == "130").then_some(())
+    })?;
+    settle(&scenario, &cluster, workload)
+}
+
+#[test]
+#[ignore = "long"]
 fn applications_that_take_every_connection_depose_nobody() -> Result<()> {
     let scenario = Scenario::new(
         "applications take every connection of the writer, and Quorate loses its own: the writer \

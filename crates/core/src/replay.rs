@@ -12,6 +12,7 @@
 
 mod controller;
 mod meter;
+mod missed;
 mod pace;
 
 use std::collections::BTreeMap;

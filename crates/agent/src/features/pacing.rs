@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use quorate_core::limits::{FEEDBACK_SILENCE, LAG_EVERY};
 use quorate_core::replay::{Controller, Goal, ReplayReport, Sample, WalOrigins};
-use quorate_core::state::Change;
+use quorate_core::state::{Change, State};
+use quorate_core::status::Doing;
 use quorate_core::{Because, NodeId, Term};
 use quorate_link::clock;
 use quorate_replication::Commits;
@@ -79,6 +80,7 @@ impl Pacing {
                 budget: state.document().replay_budget(),
                 is_switching_over: self.report.receiver_count() > 0,
                 target: state.authority.switchover.as_ref().and_then(|plan| plan.target),
+                awaits_return: awaits_return(&node, &state),
             };
             let written = commits.as_ref().and_then(|it| it.take_origins());
             let step = now.since(std::mem::replace(&mut looked, now));
@@ -103,6 +105,17 @@ impl Pacing {
             node.parts.health.idle.pause(LAG_EVERY, IDLE_DECIDE_EVERY).await;
         }
     }
+}
+
+/// Whether a node that may become the writer is at work on a patch, or replays its own WAL.
+fn awaits_return(node: &Node, state: &State) -> bool {
+    let (document, health) = (state.document(), &node.parts.health);
+    let is_heard = |name: &NodeId| health.silence_of(*name).is_some_and(|it| it < FEEDBACK_SILENCE);
+    let counts = |name: &NodeId| document.node(*name).counts(document.timing);
+    let others = state.nodes.keys().copied().filter(is_heard).filter(counts);
+    others.filter_map(|name| health.status_of(name)).any(|status| {
+        matches!(status.doing, Doing::Rewinding | Doing::Recovering) && status.progress.is_some()
+    })
 }
 
 /// The standbys that stream, and may become the writer.

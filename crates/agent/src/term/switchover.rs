@@ -77,9 +77,14 @@ impl Preparation {
         self.hooks.warm_successor(target).await;
         self.checkpoint().await?;
         self.hooks.save_slots().await;
-        self.catch_up(target, pacing).await?;
-        // No new backlog may grow during the wait for transactions.
+        // No new backlog may grow until the clients are held.
         let paced = pacing.clear_backlogs();
+        self.catch_up(target, pacing).await?;
+        if self.is_needed_next(&pacing.report(), target) {
+            // Clients will wait while this node replays its WAL since the last checkpoint began.
+            self.checkpoint().await?;
+            self.catch_up(target, pacing).await?;
+        }
         self.close_gate().await?;
         drop(paced);
         self.withhold_commits()?;
@@ -205,6 +210,13 @@ impl Preparation {
         }
     }
 
+    /// Whether the next writer's first commit has to wait until this node follows it.
+    fn is_needed_next(&self, report: &ReplayReport, target: Option<NodeId>) -> bool {
+        let ready = counted(report, target).map(|(name, _)| name).collect();
+        let state = self.node.parts.consensus.state();
+        state.authority.rule().is_some_and(|rule| !rule.is_commit_set(&ready))
+    }
+
     /// No standby can be closer behind than its line and its disk allow.
     fn backlog_max(&self) -> Duration {
         SWITCHOVER_BACKLOG + self.node.slowness().commit()
@@ -266,15 +278,25 @@ fn not_streaming(target: Option<NodeId>) -> String {
     }
 }
 
-/// The largest backlog that the switchover waits for. A stuck or slow standby counts only as the
-/// target, or if there is no other: the former writer returns sooner than it would catch up.
+/// The standbys that the switchover waits for. A stuck or slow one counts only as the target: the former
+/// writer returns sooner than it would catch up.
+fn counted(
+    report: &ReplayReport,
+    target: Option<NodeId>,
+) -> impl Iterator<Item = (NodeId, Backlog)> {
+    report.backlogs.iter().map(|(name, backlog)| (*name, *backlog)).filter(
+        move |(name, backlog)| {
+            target == Some(*name) || matches!(backlog.exemption, None | Some(Exemption::CatchingUp))
+        },
+    )
+}
+
+/// The largest backlog of those standbys, or else the smallest of all.
 fn awaited(report: &ReplayReport, target: Option<NodeId>) -> Option<(NodeId, Backlog)> {
     let all = || report.backlogs.iter().map(|(name, backlog)| (*name, *backlog));
     all().find(|(name, _)| target.is_none_or(|target| target == *name))?;
-    let counted = all().filter(|(name, backlog)| {
-        target == Some(*name) || matches!(backlog.exemption, None | Some(Exemption::CatchingUp))
-    });
-    counted.max_by_key(|(_, it)| it.ms).or_else(|| all().min_by_key(|(_, it)| it.ms))
+    let largest = counted(report, target).max_by_key(|(_, it)| it.ms);
+    largest.or_else(|| all().min_by_key(|(_, it)| it.ms))
 }
 
 /// Up to where the target has flushed WAL. Without a target, the best standby of the cohort counts.

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::meter::{Meter, Sample};
+use super::missed::Missed;
 use super::pace::{ONSET, Pace, WalOrigins};
 use super::{BUDGET_MS, Backlog, Exemption, ReplayReport};
 use crate::NodeId;
@@ -41,6 +42,8 @@ pub struct Goal {
     pub is_switching_over: bool,
     /// Its target, which counts even if it is slow.
     pub target: Option<NodeId>,
+    /// Whether a standby that can take over rewinds or recovers, and will then stream.
+    pub awaits_return: bool,
 }
 
 /// The writer's state for pacing, in one term.
@@ -48,6 +51,7 @@ pub struct Goal {
 pub struct Controller {
     standbys: BTreeMap<NodeId, Standby>,
     origins: WalOrigins,
+    missed: Missed,
 }
 
 #[derive(Debug, Clone)]
@@ -66,6 +70,9 @@ impl Controller {
         goal: Goal,
     ) -> ReplayReport {
         self.origins = self.origins.faded((-step.as_secs_f64() / ORIGINS_SECONDS).exp(), written);
+        if samples.keys().any(|node| !self.standbys.contains_key(node)) {
+            self.missed = Missed::default();
+        }
         self.standbys.retain(|node, _| samples.contains_key(node));
         let is_current = |it: &&Standby| !it.meter.is_stuck() && !it.is_behind(goal);
         let current = self.standbys.values().filter(is_current);
@@ -85,7 +92,12 @@ impl Controller {
             report.backlogs.insert(*node, standby.backlog(goal));
             report.lasting_rate = report.lasting_rate.max(standby.meter.lasting_rate());
         }
-        ReplayReport { pace: Pace::at(budgets, self.origins), ..report }
+        let mut pace = Pace::at(budgets, self.origins);
+        let budget_bytes = self.standbys.values().map(|it| it.budget_bytes(goal)).reduce(f64::max);
+        if let Some(bytes) = budget_bytes.filter(|_| goal.awaits_return && goal.budget.is_some()) {
+            pace.large_percent = pace.large_percent.max(self.missed.add((written, step), bytes));
+        }
+        ReplayReport { pace, ..report }
     }
 }
 
@@ -153,6 +165,30 @@ impl Standby {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_returning_standby_slows_only_batch_jobs_and_only_for_a_while() {
+        const MB: u64 = 1 << 20;
+        let percents = |small, budget| {
+            let goal = Goal { budget, awaits_return: true, ..Goal::default() };
+            let (mut controller, mut sample) = (Controller::default(), Sample::default());
+            let written = (WalOrigins { all: MB, small, bounded: MB }, Duration::from_secs(1));
+            sample.is_working = true;
+            let look = |_| {
+                sample.applied.0 += 10 * MB;
+                let samples = [(NodeId::new("n2").unwrap(), sample)].into();
+                let pace = controller.observe(&samples, written, goal).pace;
+                assert_eq!((pace.small_percent, pace.commit_ms), (0, 0));
+                pace.large_percent
+            };
+            let all = Vec::from_iter((0..700).map(look));
+            [5, 60, 599, 600].map(|second| all[second])
+        };
+        let budget = Some(Duration::from_secs(3));
+        assert_eq!(percents(0, budget), [0, 300, 300, 0]);
+        assert_eq!(percents(MB, budget), [0; 4]);
+        assert_eq!(percents(0, None), [0; 4]);
+    }
 
     #[test]
     fn a_standby_that_waits_for_a_query_slows_nobody() {

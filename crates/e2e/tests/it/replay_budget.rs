@@ -102,6 +102,29 @@ fn a_batch_job_is_paced_and_a_switchover_makes_its_moment() -> Result<()> {
 
 #[test]
 #[ignore = "long"]
+fn a_writer_that_the_next_one_needs_has_a_late_checkpoint() -> Result<()> {
+    let _scenario = Scenario::new(
+        "only a switchover whose first commit needs the former writer runs a second checkpoint",
+    );
+    let cluster = start("")?;
+    let checkpoints = |from: &str, to: &str| {
+        let log = cluster.node(from)?.dir().join("pg/postgresql.log");
+        let before = std::fs::read_to_string(&log)?.len();
+        cluster.command(from, &["switchover", "--to", to])?;
+        let text = std::fs::read_to_string(&log)?;
+        let requested = |line: &&str| line.contains("checkpoint starting") && line.contains("wait");
+        anyhow::Ok(text[before..].lines().filter(requested).count())
+    };
+    ensure!(checkpoints("n1", "n2")? == 1);
+    cluster.wait_healthy()?;
+    local::pause_replay(&cluster.node("n3")?.socket_dir())?;
+    wait_finding(&cluster, "n2", "replay-paused/n3")?;
+    ensure!(checkpoints("n2", "n1")? == 2);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
 fn the_writer_bounds_its_own_replay_after_a_crash() -> Result<()> {
     let _scenario = Scenario::new("a sized writer learns that standbys replay slowly");
     let binary = quorate_e2e::binary::Binary::find()?.with_env("QUORATE_SMALL", "false");

@@ -414,7 +414,10 @@ fn electing(view: &ClusterView<'_>, since: Duration) -> Verdict {
         );
         return wait("disk-06", text);
     }
-    let mut text = format!("{node} has the most advanced WAL among {}", list(reports.keys()));
+    let mut text = match reports.len() {
+        1 => format!("{node} is the only candidate"),
+        _ => format!("{node} has the most advanced WAL among {}", list(reports.keys())),
+    };
     match election.lost_bytes {
         Some(0) => {}
         Some(bytes) => text += &format!("; {bytes} bytes of the former writer's WAL are lost"),

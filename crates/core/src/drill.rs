@@ -433,7 +433,7 @@ pub fn judge(drill: Drill, measures: &Measures, course: &Course, targets: &Targe
         check(
             "failed writes have no effect",
             m.denied == 0,
-            format!("{} of {} took effect", m.denied, m.refused),
+            format!("{} of {} rejected writes took effect", m.denied, m.refused),
         ),
         check(
             "sessions see their own writes",

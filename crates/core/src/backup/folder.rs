@@ -138,8 +138,8 @@ impl Newcomer<'_> {
         let silent = self.now.saturating_sub(head.at).max(self.unchanged_ms);
         match silent < HEAD_OVERDUE_MS {
             true => Verdict::Wait(format!(
-                "this node waits up to {} s after an unclean stop, to rule out that another copy \
-                 of the cluster still archives",
+                "this node waits up to {} s, to rule out that another copy of the cluster still \
+                 archives",
                 HEAD_OVERDUE_MS / 1000
             )),
             false => Verdict::Own,

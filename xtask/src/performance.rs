@@ -21,10 +21,10 @@ const PAGE: &str = "docs/reference/performance.md";
 const CHART: &str = "failover.svg";
 
 /// Each step's name in the page, and its words after `cargo xtask bench`.
-const STEPS: [(&str, &str); 10] = [
+const STEPS: [(&str, &str); 17] = [
     (
         "stack",
-        "stack --scale 10 --seconds 2 --only select-1,insert-1,tpcb \
+        "stack --scale 10 --seconds 10 --only select-1,insert-1,tpcb \
          --ways plain-stack,plain-writer,another-stack,another,stack,writer,without-overlap",
     ),
     (
@@ -38,6 +38,12 @@ const STEPS: [(&str, &str); 10] = [
         "failover --patroni --flush-ms 1 --data-mb 300 --before 12 \
          --cases tpcb:kill:80ms,tpcb:silence:80ms,tpcb:switchover:80ms",
     ),
+    // Patroni's slots keep all WAL until its node returns, so a longer wait fills the disk.
+    (
+        "batch",
+        "failover --patroni --replay-cpu-percent 8 --data-mb 1500 --memory-mb 1024 --before 20 \
+         --patience 200 --cases batch:kill",
+    ),
     ("faults", "failover --runs 3"),
     // Debian 12's PgBouncer cannot pool prepared statements.
     (
@@ -50,6 +56,12 @@ const STEPS: [(&str, &str); 10] = [
     ("idle", "idle --seconds 20"),
     ("lag", "lag --seconds 10"),
     ("streams", "streams --rows 200000 --seconds 10 --megabytes 256"),
+    ("backup", "backup --scale 65 --wal-mb 250 --seconds 2"),
+    ("bucket", "bucket"),
+    ("undo", "undo"),
+    ("scrub", "scrub --runs 3"),
+    ("regions", "regions --only costs --singles 20000"),
+    ("tables", "tables --only ratios --seconds 3"),
 ];
 
 /// Options of `cargo xtask performance`.
@@ -165,6 +177,7 @@ fn peers() -> Result<Vec<String>> {
         ("etcd", "etcd".to_owned(), "--version"),
         ("HAProxy", "/usr/sbin/haproxy".to_owned(), "-v"),
         ("PgBouncer", "/usr/sbin/pgbouncer".to_owned(), "--version"),
+        ("pgBackRest", "pgbackrest".to_owned(), "version"),
     ];
     let describe = |(name, program, option): &(&str, String, &str)| {
         let said = String::from_utf8(command(&[program, option], &[]).output()?.stdout)?;

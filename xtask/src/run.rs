@@ -80,6 +80,9 @@ impl Bench {
         if is(&["backup", "undo", "bucket"]) {
             install_missing("pgbackrest")?;
         }
+        if is(&["regions"]) && args.iter().any(|arg| arg.contains("costs")) {
+            crate::setup::pglogical()?;
+        }
         let mut programs = Vec::new();
         if has("--patroni") {
             programs.push(("QUORATE_TEST_PATRONI", patroni()?));

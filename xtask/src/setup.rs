@@ -83,6 +83,15 @@ pub fn postgis() -> Result<()> {
     }
 }
 
+/// Installs pglogical for Debian's newest PostgreSQL, for comparison in a benchmark.
+pub fn pglogical() -> Result<()> {
+    let major = newest_debian_major().context("Debian's PostgreSQL is missing")?;
+    if Path::new(&format!("/usr/share/postgresql/{major}/extension/pglogical.control")).exists() {
+        return Ok(());
+    }
+    install(&[&format!("postgresql-{major}-pglogical")])
+}
+
 /// Installs Debian's PgBouncer if there is none, for comparison in benchmarks. Stops its service,
 /// which uses the gateway's port.
 pub fn pgbouncer() -> Result<()> {

@@ -45,7 +45,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     let theirs = PgBackRest::new(cluster.dir().join("pgbackrest"), cluster.node("n1")?)?;
     let rig = Rig { cluster, binary, theirs, to, rows: Vec::new() };
     let id = rig.make_mistake(options)?;
-    for (name, part) in [("whole", &[][..]), ("part", &["--table", "orders"])] {
+    let mut sizes = Vec::new();
+    for (name, part) in [("part", &["--table", "orders"][..]), ("whole", &[])] {
         let into = rig.cluster.dir().join(name);
         let place = into.display().to_string();
         let said = rig
@@ -53,7 +54,8 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             .says("n1", &[&["restore", "--to", &id, "--into", &place], part].concat())?;
         let used = String::from_utf8(Command::new("du").args(["-sm", &place]).output()?.stdout)?;
         let copied = said.lines().find(|line| line.starts_with("copied")).unwrap_or_default();
-        println!("{name}: {} MB on disk; {copied}", used.split('\t').next().unwrap_or_default());
+        println!("{name}: {copied}");
+        sizes.push(used.split('\t').next().unwrap_or_default().parse::<u32>()?);
         pg_ctl(&into.join("data"), &["stop", "-m", "immediate"])?;
         std::fs::remove_dir_all(into)?;
     }
@@ -79,10 +81,16 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         vec![what.to_owned(), seconds(median(all)), seconds(median(other)), format!("{ratio:.2}")]
     };
     let rows = [
-        row(&format!("restore --table, and {version} with pg_dump"), &ours, &theirs),
-        row("undo, and restore --table", &undos, &ours),
+        vec![
+            "disk space of `restore --table`, beside a whole restore".to_owned(),
+            format!("{} MB", sizes[0]),
+            format!("{} MB", sizes[1]),
+            format!("{:.2}", f64::from(sizes[0]) / f64::from(sizes[1])),
+        ],
+        row(&format!("`restore --table --as`, beside {version} and `pg_dump`"), &ours, &theirs),
+        row(&format!("an undo of {MISTAKEN_ROWS} rows, beside `restore --table`"), &undos, &ours),
     ];
-    println!("{}", markdown(&["compared", "first", "second", "ratio"], &rows));
+    println!("{}", markdown(&["measured", "result", "the other", "ratio"], &rows));
     Ok(())
 }
 

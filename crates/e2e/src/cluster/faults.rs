@@ -93,9 +93,10 @@ impl Cluster {
         self.gone.insert(name.to_owned());
         self.isolate_host(name);
         self.silence_namespace(name)?;
+        let keeps_some_pages = self.keeps_some_pages();
         let node = self.node_mut(name)?;
         process::signal_all(&process::below(&node.dir), Signal::STOP);
-        node.cut_disk_power();
+        node.cut_disk_power(keeps_some_pages);
         node.end_host()
     }
 

@@ -54,7 +54,8 @@ impl Cluster {
         // No process may notice that another one, or a disk, has ended before it.
         let pids: Vec<_> = self.nodes.iter().flat_map(|n| process::below(&n.dir)).collect();
         process::signal_all(&pids, Signal::STOP);
-        self.nodes.iter().for_each(Node::cut_disk_power);
+        let keeps_some_pages = self.keeps_some_pages();
+        self.nodes.iter().for_each(|node| node.cut_disk_power(keeps_some_pages));
         process::signal_all(&pids, Signal::KILL);
         self.nodes.iter_mut().try_for_each(Node::end_host)
     }

@@ -66,6 +66,12 @@ impl Cluster {
         self.builder.without_fsync
     }
 
+    /// Draws whether a power cut keeps some unflushed pages, or none. The kernel writes a large folio
+    /// whole, so "some" can be nearly all of the WAL, and would alone prove little.
+    pub(super) fn keeps_some_pages(&self) -> bool {
+        !self.is_without_fsync() && RandomState::new().hash_one(()).is_multiple_of(2)
+    }
+
     /// Flushes all that the nodes have written so far.
     pub fn flush_disks(&self) -> Result<()> {
         for node in &self.nodes {
@@ -88,11 +94,14 @@ impl Node {
         image(&self.dir).exists()
     }
 
-    /// Discards a random part of what the disk has not flushed. The node's processes must not run meanwhile.
-    pub(super) fn cut_disk_power(&self) {
+    /// Discards what the disk has not flushed, or a random part of it. The node's processes must not run
+    /// meanwhile.
+    pub(super) fn cut_disk_power(&self, keeps_some_pages: bool) {
         if self.has_image() {
-            let (hasher, mut draws) = (RandomState::new(), 0_u64..);
-            write_back::some_pages(&self.dir, &mut |end| hasher.hash_one(draws.next()) % end);
+            if keeps_some_pages {
+                let (hasher, mut draws) = (RandomState::new(), 0_u64..);
+                write_back::some_pages(&self.dir, &mut |end| hasher.hash_one(draws.next()) % end);
+            }
             // A dead disk rejects this, and has lost the same.
             let _ = shut_down(&self.dir);
         }

@@ -83,10 +83,11 @@ fn a_window_restarts_three_nodes_under_load_and_then_drills() -> Result<()> {
     for node in NODES {
         let shown =
             "SELECT current_setting('shared_buffers') || current_setting('max_connections')";
-        ensure!(
-            local::one(&cluster.node(node)?.socket_dir(), shown)? == "40MB90",
-            "{node} has the former settings"
-        );
+        // The last restart may still be under way.
+        let socket = cluster.node(node)?.socket_dir();
+        let answer = || local::one(&socket, shown).ok();
+        let settings = cluster.wait_until(limits::RECOVER, "PostgreSQL runs", answer)?;
+        ensure!(settings == "40MB90", "{node} has the former settings");
     }
     scenario.step(format!("the turns: {:?}", turns(&cluster, "maintenance-ended")));
     cluster.command("n1", &["config", "set", "maintenance.switchover_drill", "true"])?;

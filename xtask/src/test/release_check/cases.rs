@@ -45,8 +45,8 @@ pub const MODULES_ON_ALL: &[&str] = &[
 ];
 
 /// The needs that bring a PostgreSQL of their own.
-const OWN_VERSION: [&str; 8] =
-    ["citus", "cron", "pg16", "pg19", "pg-minors", "pg-old", "regress", "repack"];
+const OWN_VERSION: [&str; 9] =
+    ["citus", "cron", "pg16", "pg19", "pg-minors", "pg-old", "regress", "repack", "translations"];
 
 /// The tests outside the workspace's test programs, with rough minutes on a new machine.
 const TOOLS: [(&str, Server, Tool, u32); 9] = [

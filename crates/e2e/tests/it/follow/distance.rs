@@ -94,7 +94,8 @@ fn the_line_carries_one_copy_compressed_wal_and_few_questions() -> Result<()> {
     let narrow = Weather { rate: Some(1 << 20), ..Weather::default() };
     let storm = Storm::begin(&pair.line, narrow);
     let (token, link) = invitation(&pair.east)?;
-    init(&mut pair.west, &["--follow", &link], ("QUORATE_TOKEN", &token))?;
+    let bin = quorate_e2e::postgres::bin_dir()?.display().to_string();
+    init(&mut pair.west, &["--follow", &link, "--postgres-bin", &bin], ("QUORATE_TOKEN", &token))?;
     pair.west.join("n2")?;
     follows(&pair.west)?;
     let copies = logged(&pair.west, "copied the data directory: fetched");

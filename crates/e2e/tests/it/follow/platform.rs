@@ -23,11 +23,13 @@ fn a_follower_of_another_platform_is_warned_and_cannot_lead() -> Result<()> {
     let (token, link) = invitation(&leader)?;
     let (port, login) = (leader.node("n1")?.gateway().port(), leader.login());
     let server = format!("host=127.0.0.1 port={port} user={}", login.user);
+    let bin = quorate_e2e::postgres::bin_dir()?.display().to_string();
     for (source, secret) in
         [(&server, ("PGPASSWORD", &*login.password)), (&link, ("QUORATE_TOKEN", &*token))]
     {
         let mut follower = Cluster::of(1).without_nodes()?;
-        let notes = init(&mut follower, &["--follow", source], secret)?["notes"].to_string();
+        let args = ["--follow", source, "--postgres-bin", &bin];
+        let notes = init(&mut follower, &args, secret)?["notes"].to_string();
         ensure!(notes.contains("written with the architecture new"), "{notes}");
         ensure!(notes.contains("does not sort by code point"), "{notes}");
         follows(&follower)?;

@@ -146,7 +146,8 @@ fn an_expired_backup_cannot_be_removed() -> Result<()> {
     let mut folders = Vec::new();
     for _ in 0..4 {
         std::thread::sleep(limits::STATUS);
-        folders.push(folder(&dir, &day.cluster.command("n1", &["backup"])?)?);
+        // An incremental backup would keep the older ones.
+        folders.push(folder(&dir, &day.cluster.command("n1", &["backup", "--full"])?)?);
     }
     let wal = own_folder(&dir)?.join("wal/0000000200000000");
     let segments = || -> Result<Vec<PathBuf>> {

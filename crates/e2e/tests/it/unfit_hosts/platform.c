@@ -13,12 +13,15 @@ static int rename_architecture(struct dl_phdr_info *program, size_t size, void *
   for (int nth = 0; nth < program->dlpi_phnum; nth++) {
     const ElfW(Phdr) *segment = &program->dlpi_phdr[nth];
     char *start = (char *) (program->dlpi_addr + segment->p_vaddr);
-    char *at = segment->p_type == PT_LOAD ? memmem(start, segment->p_filesz, ", compiled by ", 14) : 0;
-    if (!at) continue;
-    while (at > start && memcmp(at, " on ", 4)) at--;
-    uintptr_t page = (uintptr_t) at & -(uintptr_t) getpagesize();
-    mprotect((void *) page, (uintptr_t) at + 7 - page, PROT_READ | PROT_WRITE | PROT_EXEC);
-    memcpy(at + 4, "new", 3);
+    char *end = segment->p_type == PT_LOAD ? start + segment->p_filesz : start;
+    /* Some builds have that text twice. */
+    for (char *found = start; (found = memmem(found, end - found, ", compiled by ", 14)); found++) {
+      char *at = found;
+      while (at > start && memcmp(at, " on ", 4)) at--;
+      uintptr_t page = (uintptr_t) at & -(uintptr_t) getpagesize();
+      mprotect((void *) page, (uintptr_t) at + 7 - page, PROT_READ | PROT_WRITE | PROT_EXEC);
+      memcpy(at + 4, "new", 3);
+    }
   }
   return 1;
 }

@@ -107,7 +107,10 @@ fn a_restored_region_is_an_ordinary_database() -> Result<()> {
     us.cluster.command_until_done("n1", &["backup"])?;
 
     let mut cluster = Cluster::of(1).without_nodes()?;
-    let said = cluster.init_from(&["--from-archive", &archive, "--archive-to", "none", "--yes"])?;
+    let bin = quorate_e2e::postgres::bin_dir()?.display().to_string();
+    let args =
+        ["--from-archive", &archive, "--archive-to", "none", "--postgres-bin", &bin, "--yes"];
+    let said = cluster.init_from(&args)?;
     ensure!(said.to_string().contains("an ordinary one now"), "{said}");
     cluster.wait_writer_within(quorate_e2e::limits::START)?;
     let restored = Region { name: "new".to_owned(), cluster, gateways: Vec::new() };

@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::Cluster;
+use crate::cluster::COORDINATOR_MOVED;
 
 /// Megabytes a second, for a test that waits for the result.
 const FAST: &str = "1000";
@@ -57,7 +58,13 @@ pub fn command(program: &Path, dir: &Path) -> Command {
 /// Scrubs all running nodes as fast as they can.
 pub fn run(cluster: &Cluster) -> Result<Tally> {
     let writer = cluster.node(&cluster.wait_writer()?)?;
-    Tally::of(&command(cluster.binary().path(), writer.dir()).args(["--rate", FAST]).output()?)
+    let mut scrub = command(cluster.binary().path(), writer.dir());
+    scrub.args(["--rate", FAST]);
+    match Tally::of(&scrub.output()?) {
+        // If the first request took effect, the second one joins its scrub.
+        Err(error) if error.to_string().contains(COORDINATOR_MOVED) => Tally::of(&scrub.output()?),
+        done => done,
+    }
 }
 
 /// Fails unless the pages of all running nodes agree, if this cluster can compare them.

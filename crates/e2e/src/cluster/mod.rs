@@ -37,6 +37,10 @@ pub use log_pipe::LogValve;
 pub use look::Watcher;
 pub use starvation::Starvation;
 
+/// Part of the error of a change that meets the coordinator's handover, which follows many failovers
+/// and switchovers.
+pub(crate) const COORDINATOR_MOVED: &str = "the coordinator changed meanwhile";
+
 /// A running cluster. Dropping it kills every process and removes its files, unless
 /// `QUORATE_E2E_KEEP` is set.
 #[derive(Debug)]
@@ -216,9 +220,9 @@ impl Cluster {
         let file = file.to_str().context("a path of /tmp is text")?;
         let args = ["config", "apply", file];
         // The last two texts are from the older programs that the upgrade test runs.
-        let moved = ["the coordinator changed meanwhile", "was replaced meanwhile", " now, not "];
+        let moved = [COORDINATOR_MOVED, "was replaced meanwhile", " now, not "];
         match self.command(node, &args) {
-            // The coordinator moves after a failover. Applying a document twice is harmless.
+            // Applying a document twice is harmless.
             Err(error) if moved.iter().any(|words| error.to_string().contains(words)) => {
                 self.command_until_done(node, &args)
             }

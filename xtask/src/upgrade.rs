@@ -11,6 +11,8 @@ use crate::setup::{quiet, require, root, run, target};
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Release {
     pub version: &'static str,
+    /// It refuses to start any later major version of PostgreSQL.
+    pub newest_postgresql: u32,
     commit: &'static str,
     /// Options of cargo that shorten the build.
     options: &'static [&'static str],
@@ -19,6 +21,7 @@ pub struct Release {
 const RELEASES: &[Release] = &[
     Release {
         version: "0.1.0",
+        newest_postgresql: 18,
         commit: "2612401",
         // This release uses these dependencies with other features than today's version.
         // Optimizing them again would take a minute.
@@ -32,14 +35,35 @@ const RELEASES: &[Release] = &[
     },
     Release {
         version: "0.2.0",
+        newest_postgresql: 18,
         commit: "136570d0",
         // Today's tests use this feature. With it, both versions share nearly all dependencies.
         options: &["--features=tokio/test-util"],
     },
-    Release { version: "0.3.0", commit: "9f512431", options: &["--features=tokio/test-util"] },
-    Release { version: "0.4.0", commit: "f293d67e", options: &["--features=tokio/test-util"] },
-    Release { version: "0.5.0", commit: "ca76b968", options: &["--features=tokio/test-util"] },
-    Release { version: "0.6.0", commit: "eed7f653", options: &["--features=tokio/test-util"] },
+    Release {
+        version: "0.3.0",
+        newest_postgresql: 18,
+        commit: "9f512431",
+        options: &["--features=tokio/test-util"],
+    },
+    Release {
+        version: "0.4.0",
+        newest_postgresql: 18,
+        commit: "f293d67e",
+        options: &["--features=tokio/test-util"],
+    },
+    Release {
+        version: "0.5.0",
+        newest_postgresql: 18,
+        commit: "ca76b968",
+        options: &["--features=tokio/test-util"],
+    },
+    Release {
+        version: "0.6.0",
+        newest_postgresql: 18,
+        commit: "eed7f653",
+        options: &["--features=tokio/test-util"],
+    },
 ];
 
 impl Release {

@@ -156,7 +156,8 @@ pub fn of_test(test: &Test) -> Vec<Case> {
 }
 
 fn servers(test: &Test) -> Vec<Server> {
-    let all = || (OLDEST..=NEWEST).map(Server::Major).collect();
+    let newest = test.mark.release().map_or(NEWEST, |release| release.newest_postgresql);
+    let all = || (OLDEST..=newest).map(Server::Major).collect();
     let newer = || vec![Server::Major(NEWER)];
     let suite = test.suite.name.as_str();
     // These create their servers with `pg_createcluster`.

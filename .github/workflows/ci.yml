@@ -23,6 +23,10 @@ jobs:
           fetch-depth: 0 # The upgrade tests build the last release.
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2 # It downloads mdBook, and other versions of PostgreSQL.
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
+      - run: rustup default 1.100
       - run: .ci/run
       - uses: actions/upload-artifact@v4
         if: failure()

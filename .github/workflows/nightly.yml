@@ -34,6 +34,9 @@ jobs:
       - name: Let the build read the history
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: mamba-org/setup-micromamba@v2 # It downloads other versions of PostgreSQL.
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
       - run: cargo xtask test --soak ${{ matrix.area }}
       - uses: actions/upload-artifact@v4
         if: failure()

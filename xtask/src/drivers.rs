@@ -105,9 +105,7 @@ pub fn node(package: &Path, dir: &Path) -> Result<PathBuf> {
     if same(package, &done) {
         return Ok(modules);
     }
-    if !on_path("node") || !on_path("npm") {
-        install(&["nodejs", "npm"])?;
-    }
+    crate::setup::require_nodejs()?;
     fs::create_dir_all(dir)?;
     fs::copy(package, dir.join("package.json"))?;
     let to = dir.display().to_string();

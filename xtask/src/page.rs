@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 use clap::Args;
 
-use crate::setup::{build, install_programs, postgresql, root, run, target};
+use crate::setup::{build, install_missing, postgresql, root, run, target};
 
 /// Options of `cargo xtask page`.
 #[derive(Debug, Args)]
@@ -28,9 +28,10 @@ pub struct Page {
     pictures: bool,
 }
 
-/// Installs Chromium and Node.js if they are missing.
+/// Requires Node.js, and installs Chromium if it is missing.
 pub fn install_browser() -> Result<()> {
-    install_programs(&[("node", "nodejs"), ("chromium", "chromium")])
+    crate::setup::require_nodejs()?;
+    install_missing("chromium")
 }
 
 /// Installs missing programs, and runs the test script.

@@ -11,7 +11,7 @@ use crate::setup::{command, node_program, python_program, run, target};
 
 const PYTHON_TOOLS: [&str; 2] = ["ruff==0.17.8", "mypy==2.5.0"];
 const JAVASCRIPT_TOOLS: [&str; 4] =
-    ["oxlint@1.99.0", "typescript@5.9.3", "@types/node@20.9.5", "@types/pg@8.15.5"];
+    ["oxlint@1.101.0", "typescript@7.1.2", "@types/node@26.6.13", "@types/pg@8.23.1"];
 /// Ruff's rules for errors, undefined and unused names, likely bugs, and the order of imports.
 const PYTHON_RULES: &str = "--select=E,F,B,I";
 /// Directories that hold only tests: the end-to-end tests with those of drivers, and the tests of

@@ -12,6 +12,9 @@ pub const NEWER: u32 = 18;
 /// The newest version that Quorate supports. Fewer machines can get it than [`NEWER`].
 pub const NEWEST: u32 = 19;
 
+/// The oldest version of Node.js that the project's scripts support.
+const NODEJS: u32 = 26;
+
 /// The exit code of `unpack_postgresql.sh` if Debian's archive does not offer the version.
 const NO_PACKAGE: i32 = 3;
 
@@ -358,7 +361,7 @@ pub fn object_stores() -> Result<Vec<(&'static str, String)>> {
     let (venv, azurite) = (format!("{dir}/moto"), format!("{dir}/azurite"));
     // moto[server] would add the libraries of all other services.
     let moto = python_program(&venv, "moto_server", &[&["moto[s3]==5.2.7"], &FLASK[..]].concat())?;
-    let blob = node_program(&azurite, "azurite-blob", &["azurite@3.35.0"])?;
+    let blob = node_program(&azurite, "azurite-blob", &["azurite@3.38.0"])?;
     Ok(vec![("QUORATE_TEST_MOTO", moto), ("QUORATE_TEST_AZURITE", blob)])
 }
 
@@ -427,7 +430,7 @@ pub fn dynamodb_programs() -> Result<String> {
         "express@5.3.0",
         "express-session@1.19.0",
     ];
-    let packages = [&["dynalite@4.0.0", "@aws-sdk/client-dynamodb@3.1189.0"], &libraries[..]];
+    let packages = [&["dynalite@4.0.0", "@aws-sdk/client-dynamodb@3.1200.0"], &libraries[..]];
     node_program(&dir, "dynalite", &packages.concat())?;
     Ok(dir)
 }
@@ -448,13 +451,22 @@ pub fn python_program(venv: &str, program: &str, packages: &[&str]) -> Result<St
     Ok(path)
 }
 
+/// Fails with [`Unavailable`] unless npm and a supported Node.js are on the path. Debian's and
+/// Ubuntu's packages are too old to install instead.
+pub fn require_nodejs() -> Result<()> {
+    let version = printed(&["node", "--version"]).unwrap_or_default();
+    let major = version.trim().trim_start_matches('v').split('.').next();
+    let is_supported = major.and_then(|it| it.parse().ok()).is_some_and(|it: u32| it >= NODEJS);
+    let remedy = format!("install Node.js {NODEJS} or newer, with npm: https://nodejs.org");
+    ensure!(is_supported && on_path("npm"), Unavailable(remedy));
+    Ok(())
+}
+
 /// The same for packages of npm.
 pub fn node_program(dir: &str, program: &str, packages: &[&str]) -> Result<String> {
     let path = format!("{dir}/node_modules/.bin/{program}");
     if !Path::new(&path).exists() {
-        if !on_path("npm") {
-            install(&["npm"])?;
-        }
+        require_nodejs()?;
         let flags = ["--no-audit", "--no-fund", "--ignore-scripts", "--loglevel=error"];
         run(&[&["npm", "install", "--prefix", dir], packages, &flags].concat(), &[])?;
     }

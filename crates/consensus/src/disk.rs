@@ -242,7 +242,7 @@ fn commit(database: &Database, write: &Write) -> Result<(), redb::Error> {
     if write.cut.is_some() || !write.entries.is_empty() {
         let mut log = transaction.open_table(LOG)?;
         if let Some(range) = write.cut {
-            log.retain_in::<u64, _>(range, |_, _| false)?;
+            log.retain_in(range, |_, _| false)?;
         }
         for (index, bytes) in &write.entries {
             log.insert(index, bytes.as_slice())?;
@@ -343,7 +343,7 @@ fn open_checked(path: &Path) -> Result<(Database, Contents), Error> {
 fn read(database: &Database) -> Result<Contents, redb::Error> {
     let transaction = database.begin_read()?;
     let mut contents = Contents::default();
-    for row in transaction.open_table(LOG)?.range::<u64>(..)? {
+    for row in transaction.open_table(LOG)?.iter()? {
         let (index, bytes) = row?;
         contents.entries.push((index.value(), bytes.value().to_vec()));
     }
@@ -428,6 +428,8 @@ fn bounds(range: impl RangeBounds<u64>) -> (Bound<u64>, Bound<u64>) {
 mod tests {
     use std::sync::atomic::AtomicBool;
 
+    use redb::BackendError;
+
     use super::*;
 
     #[test]
@@ -460,6 +462,7 @@ mod tests {
         disk.close();
         assert!(disk.write(&Write::default()).is_err());
     }
+
     /// A file on a disk that gives this error to every write.
     #[derive(Debug)]
     struct Refusing(redb::backends::FileBackend, io::ErrorKind, Arc<AtomicBool>);
@@ -471,30 +474,30 @@ mod tests {
     }
 
     impl redb::StorageBackend for Refusing {
-        fn len(&self) -> io::Result<u64> {
+        fn len(&self) -> Result<u64, BackendError> {
             self.0.len()
         }
 
-        fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
             self.0.read(offset, out)
         }
 
-        fn set_len(&self, len: u64) -> io::Result<()> {
+        fn set_len(&self, len: u64) -> Result<(), BackendError> {
             self.check()?;
             self.0.set_len(len)
         }
 
-        fn sync_data(&self) -> io::Result<()> {
+        fn sync_data(&self) -> Result<(), BackendError> {
             self.check()?;
             self.0.sync_data()
         }
 
-        fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
             self.check()?;
             self.0.write(offset, data)
         }
 
-        fn close(&self) -> io::Result<()> {
+        fn close(&self) -> Result<(), BackendError> {
             self.0.close()
         }
     }
@@ -510,7 +513,7 @@ mod tests {
         disk.close();
         let file = File::options().read(true).write(true).open(path).unwrap();
         let refuses = Arc::new(AtomicBool::new(false));
-        let file = redb::backends::FileBackend::new(file).unwrap();
+        let file = redb::backends::FileBackend::new(file);
         let backend = Refusing(file, kind, refuses.clone());
         *disk.state.lock().unwrap() = State::Open(builder().create_with_backend(backend).unwrap());
         refuses.store(true, Ordering::Relaxed);

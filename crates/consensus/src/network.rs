@@ -45,6 +45,7 @@ impl<M: Machine> RaftNetworkFactory<Types<M>> for Network<M> {
 }
 
 impl<M: Machine> Client<M> {
+    #[expect(clippy::result_large_err, reason = "openraft requires this error of the callers")]
     async fn ask<E: std::error::Error>(
         &self,
         ask: Ask<M>,

@@ -1,7 +1,5 @@
 //! What the steps of a copy share.
 
-use std::convert::Infallible;
-
 use quorate_agent::database::Database;
 use quorate_agent::node::Node;
 use quorate_agent::node::records::{Job, Jobs};
@@ -155,7 +153,7 @@ impl Context<'_> {
 
     /// Replaces the record, which ends the work on this revision. After an unknown outcome, nothing but
     /// the same proposal is safe.
-    pub(crate) async fn put(&self, next: Option<TableCopy>, text: String) -> Infallible {
+    pub(crate) async fn put(&self, next: Option<TableCopy>, text: String) -> ! {
         loop {
             let put = put(
                 self.node,

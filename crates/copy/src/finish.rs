@@ -1,7 +1,5 @@
 //! Removes a copy's objects from both sides. No rows are removed.
 
-use std::convert::Infallible;
-
 use quorate_sql::Error;
 use quorate_subscription::subscription::{drop_slots, drop_subscriptions};
 use quorate_subscription::{definitions, publication, truncation};
@@ -11,10 +9,7 @@ use crate::{boundary, fence};
 
 /// After a switch, the side that no longer follows keeps its fence, so that a forgotten application
 /// cannot write there.
-pub(crate) async fn finish(
-    context: &Context<'_>,
-    without_the_other: bool,
-) -> Result<Infallible, Error> {
+pub(crate) async fn finish(context: &Context<'_>, without_the_other: bool) -> Result<!, Error> {
     let copy = context.copy;
     let prefix = context.copy.prefix();
     context.progress.step("removing the stream");
@@ -47,5 +42,5 @@ pub(crate) async fn finish(
         &context.role(),
     )
     .await?;
-    Ok(context.put(None, "finished".to_owned()).await)
+    context.put(None, "finished".to_owned()).await
 }

@@ -14,7 +14,6 @@
 //! - Copies of tables: `core/src/copies.rs` → `lib.rs` → `switch.rs` → `rules.rs`
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -82,7 +81,7 @@ impl RecordWork for Copies {
         let context = Context { node, database, name, term: *term, copy, job, progress };
         let Err(error) = Box::pin(do_task(&context)).await;
         if let Some(next) = rules::after_failure(copy, &error.to_string()) {
-            match context.put(Some(next), format!("its task is given up: {error}")).await {}
+            context.put(Some(next), format!("its task is given up: {error}")).await
         }
         progress.problem(Some(error.to_string()));
         let _tried_again = upkeep::pause(&context).await;
@@ -90,7 +89,7 @@ impl RecordWork for Copies {
     }
 }
 
-async fn do_task(context: &Context<'_>) -> Result<Infallible, Error> {
+async fn do_task(context: &Context<'_>) -> Result<!, Error> {
     match context.copy.task {
         Some(Task::Start) => Box::pin(start::start(context)).await,
         Some(Task::Finish { without_the_other }) => {

@@ -1,7 +1,5 @@
 //! Gives the target its schema, the rows, and then the indexes.
 
-use std::convert::Infallible;
-
 use quorate_agent::database::Database;
 use quorate_agent::shared::progress::failed;
 use quorate_core::copies::TableCopy;
@@ -15,7 +13,7 @@ use crate::context::{Context, Sides, tables};
 use crate::limits::COPY_LOOK;
 use crate::{boundary, column_versions, fence, upkeep};
 
-pub(crate) async fn start(context: &Context<'_>) -> Result<Infallible, Error> {
+pub(crate) async fn start(context: &Context<'_>) -> Result<!, Error> {
     let Context { copy, progress, .. } = context;
     let other = context.other().await?;
     let prefix = copy.prefix();
@@ -67,7 +65,7 @@ pub(crate) async fn start(context: &Context<'_>) -> Result<Infallible, Error> {
     after_rows::run(stream, &prefix, |step| progress.step(step)).await?;
     let text =
         format!("{} has the rows of {} tables, and follows", target.server.name, tables.len());
-    Ok(context.put(Some(TableCopy { task: None, ..(*copy).clone() }), text).await)
+    context.put(Some(TableCopy { task: None, ..(*copy).clone() }), text).await
 }
 
 async fn copy_schema(

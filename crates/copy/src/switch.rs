@@ -1,7 +1,5 @@
 //! Compares both sides, and moves the writes from one to the other.
 
-use std::convert::Infallible;
-
 use quorate_api::copies::ComparedTable;
 use quorate_core::copies::{Fingerprints, SwitchOptions, TableCopy, changed};
 use quorate_link::clock;
@@ -20,7 +18,7 @@ use crate::rules::{self, Found};
 use crate::upkeep;
 use crate::{boundary, fence, obstacles};
 
-pub(crate) async fn verify(context: &Context<'_>, repairs: bool) -> Result<Infallible, Error> {
+pub(crate) async fn verify(context: &Context<'_>, repairs: bool) -> Result<!, Error> {
     let (sides, tables) = sync_all_tables(context).await?;
     let refusal = differences(context, &sides).await?;
     let results = compare::compare(sides.subscription(), &tables, repairs, |step| {
@@ -33,13 +31,10 @@ pub(crate) async fn verify(context: &Context<'_>, repairs: bool) -> Result<Infal
     let repaired = sum(|it| it.repaired);
     context.job.memory().compared = Some((context.copy.revision, results));
     let text = format!("of {rows} compared rows, {repaired} were repaired and {differing} differ");
-    Ok(context.put(Some(TableCopy { task: None, refusal, ..context.copy.clone() }), text).await)
+    context.put(Some(TableCopy { task: None, refusal, ..context.copy.clone() }), text).await
 }
 
-pub(crate) async fn switch(
-    context: &Context<'_>,
-    options: SwitchOptions,
-) -> Result<Infallible, Error> {
+pub(crate) async fn switch(context: &Context<'_>, options: SwitchOptions) -> Result<!, Error> {
     let Context { copy, progress, .. } = *context;
     let (sides, tables) = sync_all_tables(context).await?;
     let prefix = copy.prefix();
@@ -101,9 +96,8 @@ pub(crate) async fn switch(
     );
     timeout(COPY_PAUSE_MAX, Box::pin(last_steps)).await.map_err(|_| Error::Refused(too_long))??;
     let next = rules::after_switch(copy, options, catalogs);
-    Ok(context
-        .put(Some(next), format!("{} has all changes, and takes the writes", target.server.name))
-        .await)
+    let text = format!("{} has all changes, and takes the writes", target.server.name);
+    context.put(Some(next), text).await
 }
 
 /// Adds the source's new tables to the stream, and waits until all tables follow.

@@ -1,7 +1,5 @@
 //! Makes both sides what the record says, and watches the stream.
 
-use std::convert::Infallible;
-
 use quorate_core::because::list;
 use quorate_link::clock;
 use quorate_sql::{Error, Session};
@@ -49,7 +47,7 @@ async fn open(context: &Context<'_>, source: &Session) -> Result<(), Error> {
 }
 
 /// Watches until something fails.
-pub(crate) async fn watch(context: &Context<'_>) -> Result<Infallible, Error> {
+pub(crate) async fn watch(context: &Context<'_>) -> Result<!, Error> {
     let sides = settle(context).await?;
     let progress = context.progress;
     let mut watch = Watch::default();

@@ -72,9 +72,8 @@ impl Budget {
     ) -> Result<Admission, Box<Report>> {
         let limit = self.limit.load(Relaxed);
         let top = limit.saturating_add(self.for_superusers.load(Relaxed));
-        let take = |most| {
-            self.taken.fetch_update(Relaxed, Relaxed, |n| (n < most).then_some(n + 1)).is_ok()
-        };
+        let take =
+            |most| self.taken.try_update(Relaxed, Relaxed, |n| (n < most).then_some(n + 1)).is_ok();
         if take(limit) || self.taken() < top && is_superuser.await && take(top) {
             return Ok(Admission(Arc::clone(self)));
         }

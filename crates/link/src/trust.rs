@@ -33,6 +33,7 @@ use crate::greeting::cut;
 use crate::{Error, Identity, Kind, authority, clock, limits, mark_bytes, names};
 
 // Passed explicitly: a process-wide default would also affect other libraries.
+#[expect(deprecated, reason = "ring has no post-quantum key exchange: see SECURITY.md")]
 static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 

@@ -1,7 +1,6 @@
 //! The work of a region's writer: its tasks, and the state that they share.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -101,7 +100,7 @@ impl Region {
     }
 
     /// Works until it is dropped. Failed tasks start again, and [`Self::report`] shows why.
-    pub async fn run(self: Arc<Self>) -> Infallible {
+    pub async fn run(self: Arc<Self>) -> ! {
         let members = self.keep("follow the other regions", || peers::supervise(&self));
         let upkeep = async {
             while self.own().stage == RegionStage::Starting {
@@ -144,9 +143,9 @@ impl Region {
     }
 
     /// Runs a task again whenever it fails. The task calls [`Self::note`] when it works.
-    pub(crate) async fn keep<F>(&self, task: &str, run: impl Fn() -> F) -> Infallible
+    pub(crate) async fn keep<F>(&self, task: &str, run: impl Fn() -> F) -> !
     where
-        F: Future<Output = Result<Infallible, Error>>,
+        F: Future<Output = Result<!, Error>>,
     {
         loop {
             let Err(error) = Box::pin(run()).await;

@@ -4,7 +4,6 @@
 //! Without a target, the socket holds connections open. PostgreSQL then waits instead of failing
 //! and retrying, and is connected as soon as a target is set.
 
-use std::convert::Infallible;
 use std::fs::OpenOptions;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, fchown, lchown};
@@ -51,7 +50,7 @@ pub trait Target: Send + Sync {
     }
 
     /// Runs while a tunnel is open, and is dropped with it.
-    fn beside(&self) -> BoxFuture<'_, Infallible> {
+    fn beside(&self) -> BoxFuture<'_, !> {
         Box::pin(std::future::pending())
     }
 
@@ -258,7 +257,7 @@ async fn relay(
                     () = bridge(client, &early, tunnel, &*target) => {
                         rest.ended(generation, opened);
                     }
-                    never = target.beside() => match never {},
+                    never = target.beside() => never,
                 }
                 return;
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_core::finding::Severity;
 use quorate_core::human_readable::{clock, seconds};
 use quorate_core::state::WallMillis;
@@ -53,7 +53,7 @@ impl From<Severity> for Level {
 }
 
 /// A label with the colour and sign of its level.
-pub(crate) fn tag(level: Level, word: &str) -> Markup {
+pub(crate) fn tag(level: Level, word: &str) -> Html {
     html! {
         span class={ "tag " (level.word()) } {
             span.sign aria-hidden="true" { (level.sign()) } (word)
@@ -62,18 +62,18 @@ pub(crate) fn tag(level: Level, word: &str) -> Markup {
 }
 
 /// A neutral label.
-pub(crate) fn plain(word: &str) -> Markup {
+pub(crate) fn plain(word: &str) -> Html {
     html! { span.tag { (word) } }
 }
 
 /// A frame for wide content, which people can scroll sideways, also by keyboard. On phones,
 /// style.css turns the rows of a table in it into cards.
-pub(crate) fn wide(label: &str, content: &Markup) -> Markup {
+pub(crate) fn wide(label: &str, content: &Html) -> Html {
     html! { div.wide role="region" aria-label=(label) tabindex="0" { (content) } }
 }
 
 /// The same for a table that stays a table on phones.
-pub(crate) fn sideways(label: &str, content: &Markup) -> Markup {
+pub(crate) fn sideways(label: &str, content: &Html) -> Html {
     html! { div.wide.sideways role="region" aria-label=(label) tabindex="0" { (content) } }
 }
 
@@ -88,7 +88,7 @@ pub(crate) enum Head {
 }
 
 /// The first row of a table.
-pub(crate) fn head(columns: &[Head]) -> Markup {
+pub(crate) fn head(columns: &[Head]) -> Html {
     html! { thead { tr { @for column in columns { @match column {
         Head::Text(name) => th scope="col" { (name) },
         Head::Figure(name) => th.n scope="col" { (name) },
@@ -102,7 +102,7 @@ pub(crate) fn or_dash(value: Option<impl std::fmt::Display>) -> String {
 }
 
 /// A date and time in UTC, for browsers too.
-pub(crate) fn moment(at: WallMillis) -> Markup {
+pub(crate) fn moment(at: WallMillis) -> Html {
     let text = clock(at);
     let (day, time) = text.split_once(' ').unwrap_or(("", &text));
     let time = time.get(..8).unwrap_or(time);
@@ -110,7 +110,7 @@ pub(crate) fn moment(at: WallMillis) -> Markup {
 }
 
 /// The same without the date.
-pub(crate) fn time_of(at: WallMillis) -> Markup {
+pub(crate) fn time_of(at: WallMillis) -> Html {
     let text = clock(at);
     html! { time datetime=(text.replace(' ', "T")) title=(text) { (time(at)) } }
 }
@@ -121,7 +121,7 @@ pub(crate) fn time(at: WallMillis) -> String {
 }
 
 /// A sentence whose parts between backticks are shown as code.
-pub(crate) fn prose(text: &str) -> Markup {
+pub(crate) fn prose(text: &str) -> Html {
     // An odd number of backticks is no markup.
     let paired = text.matches('`').count().is_multiple_of(2);
     html! {

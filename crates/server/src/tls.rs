@@ -210,6 +210,7 @@ fn for_web(own: &OwnCertificate) -> Result<Tls> {
     Ok(own.tls(builder.with_safe_default_protocol_versions()?.with_no_client_auth(), b"http/1.1"))
 }
 
+#[expect(deprecated, reason = "ring has no post-quantum key exchange: see SECURITY.md")]
 pub(crate) fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }

@@ -252,7 +252,7 @@ mod tests {
 
     impl hyper::body::Body for Late {
         type Data = Bytes;
-        type Error = std::convert::Infallible;
+        type Error = !;
 
         fn poll_frame(
             mut self: Pin<&mut Self>,

@@ -4,7 +4,6 @@
 //! former writer lacks its successor's records, so nothing of it may leave after its lease (rule R24).
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,11 +67,7 @@ impl RecordWork for Relays {
     }
 }
 
-async fn accept(
-    context: &Arc<Context>,
-    group: &str,
-    job: &Job<JoinSet<()>>,
-) -> Result<Infallible, Error> {
+async fn accept(context: &Arc<Context>, group: &str, job: &Job<JoinSet<()>>) -> Result<!, Error> {
     let socket = group_sockets::listen(&context.database.options, group)
         .map_err(quorate_agent::shared::progress::failed)?;
     let socket = UnixListener::from_std(socket).map_err(refused)?;

@@ -89,6 +89,7 @@ fn config(
     trust: Option<(Roots, Verify)>,
     versions: &[&'static SupportedProtocolVersion],
 ) -> io::Result<ClientConfig> {
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange: see SECURITY.md")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = Verifier { trust, algorithms: provider.signature_verification_algorithms };
     Ok(ClientConfig::builder_with_provider(provider)
@@ -137,7 +138,7 @@ impl Verifier {
         };
         let chain =
             chain::find(leaf, &sent, &trusted, now.as_secs() as i64).map_err(with_remedy)?;
-        let host = Some(host).filter(|_| *verify == Verify::Full);
+        let host = (*verify == Verify::Full).then_some(host);
         if let Some(host) = host {
             host_name::check(&chain[0], &host.to_str())?;
         }

@@ -31,8 +31,8 @@ pub(crate) use version::{Version, Watermark};
 
 /// The stored form of a value. Equal values have equal bytes.
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
-    let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
-    let bytes = size.and_then(|size| postcard::to_extend(value, Vec::with_capacity(size)));
+    let bytes = postcard::serialized_size(value)
+        .and_then(|size| postcard::serialize_with_flavor(value, Vec::with_capacity(size)));
     bytes.expect("postcard writes all types of this crate").into()
 }
 

@@ -109,7 +109,7 @@ async fn connect(
 async fn exchange(
     mut stream: Box<dyn Stream>,
     calls: &mut mpsc::UnboundedReceiver<Call>,
-) -> io::Result<std::convert::Infallible> {
+) -> io::Result<!> {
     tokio::time::timeout(limits::REQUEST_WITHIN, stream.read_u8()).await??;
     let pending = Pending::default();
     let pending = || pending.lock().unwrap_or_else(PoisonError::into_inner);
@@ -166,7 +166,7 @@ impl<R: AsyncRead + Unpin> AsyncRead for Watched<'_, R> {
 pub(crate) async fn serve(
     mut stream: Box<dyn Stream>,
     handle: impl Fn(Arc<Envelope>, Responder),
-) -> io::Result<std::convert::Infallible> {
+) -> io::Result<!> {
     stream.write_u8(0).await?;
     stream.flush().await?;
     let (reader, writer) = tokio::io::split(stream);
@@ -186,7 +186,7 @@ async fn write_frames<T>(
     mut writer: impl AsyncWrite + Unpin,
     queue: &mut mpsc::UnboundedReceiver<T>,
     mut push: impl FnMut(T, &mut Vec<u8>) -> io::Result<()>,
-) -> io::Result<std::convert::Infallible> {
+) -> io::Result<!> {
     let mut buffer = Vec::new();
     loop {
         push(queue.recv().await.ok_or(io::ErrorKind::BrokenPipe)?, &mut buffer)?;
@@ -207,7 +207,7 @@ async fn write_frames<T>(
 fn push_frame(buffer: &mut Vec<u8>, message: &impl Serialize) -> io::Result<()> {
     let start = buffer.len();
     buffer.extend([0; 4]);
-    *buffer = postcard::to_extend(message, std::mem::take(buffer)).map_err(io::Error::other)?;
+    postcard::to_extend(message, buffer).map_err(io::Error::other)?;
     let length = (buffer.len() - start - 4) as u32;
     buffer[start..start + 4].copy_from_slice(&length.to_be_bytes());
     Ok(())
@@ -216,7 +216,7 @@ fn push_frame(buffer: &mut Vec<u8>, message: &impl Serialize) -> io::Result<()> 
 async fn read_frames<T: DeserializeOwned>(
     reader: impl AsyncRead + Unpin,
     mut take: impl FnMut(T),
-) -> io::Result<std::convert::Infallible> {
+) -> io::Result<!> {
     let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
     let mut frame = Vec::new();
     loop {

@@ -1,7 +1,5 @@
 //! On the writer's node: builds the spare, keeps its streams, compares, and switches on request.
 
-use std::convert::Infallible;
-
 use quorate_core::upgrade::Upgrade;
 use quorate_core::{Lsn, Term};
 use quorate_link::clock;
@@ -34,7 +32,7 @@ pub(crate) async fn attempt(context: &Context<'_>) {
     hold::end(context).await;
 }
 
-async fn work(context: &Context<'_>, term: Term) -> Result<Infallible, Error> {
+async fn work(context: &Context<'_>, term: Term) -> Result<!, Error> {
     let Context { node, progress, spare, .. } = context;
     if context.record()?.spare.is_none() {
         Box::pin(build::build(context, term)).await?;

@@ -1,6 +1,5 @@
 //! On every data node but the head: keeps the spare as a standby of the head's spare.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
@@ -32,7 +31,7 @@ impl Target for Head {
 }
 
 /// Follows until something fails.
-pub(crate) async fn follow(context: &Context<'_>) -> Result<Infallible, Error> {
+pub(crate) async fn follow(context: &Context<'_>) -> Result<!, Error> {
     let Context { node, spare, progress, .. } = context;
     // Until a writer serves, the disk belongs to the node's own server.
     while context.record()?.spare.is_none()

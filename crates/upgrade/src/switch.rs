@@ -1,7 +1,6 @@
 //! The switch of versions. Before its one proposal takes effect, the serving version has lost nothing.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
@@ -27,7 +26,7 @@ const HAVE_REPLAYED: &str = "
     SELECT application_name FROM pg_stat_replication WHERE least(flush_lsn, replay_lsn) >= $1::pg_lsn";
 
 /// Ends a simple upgrade, whose clients are held already.
-pub(crate) async fn simple(context: &Context<'_>, spare: &Session) -> Result<Infallible, Error> {
+pub(crate) async fn simple(context: &Context<'_>, spare: &Session) -> Result<!, Error> {
     context.progress.step("comparing definitions");
     if let Some(differences) = pairs::differences(&pairs::open(context).await?).await? {
         return Err(Error::Refused(differences));
@@ -57,7 +56,7 @@ pub(crate) async fn streamed(
     spare: &Session,
     pairs: &[Pair],
     term: Term,
-) -> Result<Infallible, Error> {
+) -> Result<!, Error> {
     let record = context.record()?;
     let writer = context.own.open().await?;
     // All that can fail or take time runs once while clients still work.
@@ -190,7 +189,7 @@ async fn seal(
     Ok(Switch { revision, lsn, ready, catalogs, folder_suffix, consumers })
 }
 
-async fn propose(context: &Context<'_>, switch: Switch) -> Result<Infallible, Error> {
+async fn propose(context: &Context<'_>, switch: Switch) -> Result<!, Error> {
     if context.node.parts.gate.term().is_some() {
         return Err(Error::Refused(
             "the end of a switchover has released the clients: try again".to_owned(),

@@ -34,6 +34,7 @@ fn trusting(ca: &str, direct: bool) -> Result<MakeRustlsConnect> {
     for certificate in CertificateDer::pem_file_iter(variable(ca)?)? {
         roots.add(certificate?)?;
     }
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange: see SECURITY.md")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?

@@ -212,7 +212,7 @@ fn request(request: Request) -> Result<(), Error> {
 }
 
 fn write(write: &Write) -> Result<(), Error> {
-    let bytes = postcard::to_allocvec(write).unwrap();
+    let bytes = postcard::to_vec(write).unwrap();
     assert_eq!(&postcard::from_bytes::<Write>(&bytes).unwrap(), write);
     let schema = schema();
     let key = write.key(&schema)?;

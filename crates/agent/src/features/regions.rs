@@ -1,7 +1,6 @@
 //! On the writer's node of a region: runs the region's work, and keeps its peers' slots.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_core::compatibility::WHOLE_SCHEMAS_FORMAT;
@@ -159,8 +158,8 @@ impl WriterWork for Exchange {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(async {
                 tokio::select! {
-                    never = Box::pin(Arc::clone(&region).run()) => match never {},
-                    never = keep_slots(&turn.node, &region, &home) => match never {},
+                    never = Box::pin(Arc::clone(&region).run()) => never,
+                    never = keep_slots(&turn.node, &region, &home) => never,
                     () = turn.over() => {}
                 }
             });
@@ -194,7 +193,7 @@ fn gateways(node: &Node) -> Vec<String> {
     node.parts.consensus.state().nodes.values().map(|member| member.gateway.clone()).collect()
 }
 
-async fn keep_slots(node: &Node, region: &Region, home: &Home) -> Infallible {
+async fn keep_slots(node: &Node, region: &Region, home: &Home) -> ! {
     let mut kept = None;
     loop {
         if let Some(peers) = region.peers() {

@@ -73,7 +73,7 @@ async fn wait(
     waiting: &mut Waiting,
     (writer, pages): (NodeId, &[BadPage]),
 ) -> Next {
-    let source = Some(writer).filter(|_| node.parts.consensus.state().lead.leads());
+    let source = node.parts.consensus.state().lead.leads().then_some(writer);
     let _report = database.damage.report_stop(Stopped::new(source, pages));
     let (first, count) = (pages.first().map(ToString::to_string), pages.len());
     tracing::warn!(first, count, "stopped copying, because the source has damaged pages");

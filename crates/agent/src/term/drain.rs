@@ -285,7 +285,7 @@ pub async fn when_finished<T>(node: &Node, work: &str, end: impl Future<Output =
     let _held = Undo(node, |node| node.parts.gate.drain(false));
     let hold = |holds| {
         node.parts.gate.drain(holds);
-        Ok::<(), std::convert::Infallible>(())
+        Ok::<(), !>(())
     };
     tokio::select! {
         _ = hold_when_quiet(node, work, hold) => {}

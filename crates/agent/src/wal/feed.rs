@@ -1,7 +1,6 @@
 //! How a standby attaches to the writer. In the first messages on a WAL tunnel, the writer checks
 //! the standby's timeline history (rule R4). Nothing else passes before that, in either direction.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -175,7 +174,7 @@ impl Target for Follow {
         Box::pin(async move { self.later_start(timeline, from).await.unwrap_or(from) })
     }
 
-    fn beside(&self) -> BoxFuture<'_, Infallible> {
+    fn beside(&self) -> BoxFuture<'_, !> {
         match self.cascaded {
             true => Box::pin(std::future::pending()),
             false => Box::pin(crate::wal::overlap::receive_early_wal(self)),

@@ -1,7 +1,6 @@
 //! Runs the overlapped flush while the cluster document asks for it. Commits never depend on these
 //! tasks: without them, they wait for the standbys' PostgreSQL.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
@@ -72,7 +71,7 @@ pub(crate) async fn serve(node: &Node, peer: NodeId, term: Term, mut stream: Lin
 }
 
 /// A standby's part, while its walreceiver is connected to the writer.
-pub(crate) async fn receive_early_wal(follow: &Follow) -> Infallible {
+pub(crate) async fn receive_early_wal(follow: &Follow) -> ! {
     let is_wanted = |state: &Arc<State>| {
         state.document().overlaps() && state.authority.cohort().contains(&follow.me)
     };

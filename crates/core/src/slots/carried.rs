@@ -25,12 +25,11 @@ impl Origin {
     /// The properties of a usable logical slot.
     pub fn of(slot: &Slot) -> Option<Self> {
         let usable = slot.kind == Kind::Logical && !slot.temporary && is_whole(slot);
-        Some(Self {
+        usable.then_some(Self {
             plugin: slot.plugin.clone()?,
             database: slot.database.clone()?,
             two_phase: slot.two_phase,
         })
-        .filter(|_| usable)
     }
 
     /// Only `pgoutput` can turn `two_phase` on in a copy.

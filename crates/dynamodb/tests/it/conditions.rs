@@ -111,7 +111,7 @@ fn the_deepest_conditions_fit_half_of_a_default_stack() {
             format!("{}a<b{}", "not not (".repeat(149), ")".repeat(149)),
         ] {
             let write = conditional(&text, &json!([])).unwrap();
-            let bytes = postcard::to_allocvec(&write).unwrap();
+            let bytes = postcard::to_vec(&write).unwrap();
             assert_eq!(postcard::from_bytes::<Write>(&bytes).unwrap(), write);
             assert!(write.apply(None).is_err());
         }
@@ -131,5 +131,5 @@ fn a_failed_condition_returns_the_item_only_on_request() {
     let json = error.to_json();
     assert_eq!(json["__type"], "com.amazonaws.dynamodb.v20120810#ConditionalCheckFailedException");
     assert_eq!(json["Item"], item_json(&bicycle()));
-    assert_eq!(error, postcard::from_bytes(&postcard::to_allocvec(&error).unwrap()).unwrap());
+    assert_eq!(error, postcard::from_bytes(&postcard::to_vec(&error).unwrap()).unwrap());
 }

@@ -13,7 +13,7 @@ fn update(text: &str, values: &Json, returns: &str) -> Result<Write, Error> {
 
 pub(crate) fn apply(text: &str, values: &Json, old: Option<&Item>) -> Result<Option<Item>, Error> {
     let write = update(text, values, "NONE")?;
-    assert_eq!(write, postcard::from_bytes(&postcard::to_allocvec(&write).unwrap()).unwrap());
+    assert_eq!(write, postcard::from_bytes(&postcard::to_vec(&write).unwrap()).unwrap());
     write.key(&schema(None))?;
     write.apply(old)
 }

@@ -133,7 +133,7 @@ fn the_stored_formats_do_not_change() {
     ];
     for (plain, bytes) in values {
         let value = &item(json!({ "a": plain }))["a"];
-        assert_eq!(postcard::to_allocvec(value).unwrap(), bytes, "{value:?}");
+        assert_eq!(postcard::to_vec(value).unwrap(), bytes, "{value:?}");
         assert_eq!(&postcard::from_bytes::<Value>(bytes).unwrap(), value);
     }
     let keys: [(_, &[u8]); 5] = [
@@ -173,8 +173,8 @@ proptest! {
         let long = format!("{n}{}.0E{}", "0".repeat(zeros), exponent - zeros as i32);
         let a = item(json!({ "a": { "NS": [short, "1e125"] } }));
         let b = item(json!({ "a": { "NS": ["10e124", long] } }));
-        let bytes = postcard::to_allocvec(&a).unwrap();
-        assert_eq!(bytes, postcard::to_allocvec(&b).unwrap());
+        let bytes = postcard::to_vec(&a).unwrap();
+        assert_eq!(bytes, postcard::to_vec(&b).unwrap());
         assert_eq!(a, postcard::from_bytes(&bytes).unwrap());
         assert_eq!(a, try_item(item_json(&a)).unwrap());
     }

@@ -66,7 +66,7 @@ impl Startup {
     }
 
     pub(super) fn parameters(&self) -> Vec<(&str, &str)> {
-        let options = Some(("options", &self.options[..])).filter(|_| !self.options.is_empty());
+        let options = (!self.options.is_empty()).then_some(("options", &self.options[..]));
         self.parameters.iter().copied().chain(options).collect()
     }
 }

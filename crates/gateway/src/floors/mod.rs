@@ -161,11 +161,7 @@ impl Remote {
     }
 
     /// Sends requests and takes answers, until the stream fails or the term is over.
-    async fn exchange(
-        &self,
-        world: &dyn World,
-        writer: Writer,
-    ) -> Result<std::convert::Infallible, String> {
+    async fn exchange(&self, world: &dyn World, writer: Writer) -> Result<!, String> {
         let silent = |_| "it does not answer".to_owned();
         let stream = world.dial(writer.node).await?;
         let text = |error: crate::Error| error.to_string();

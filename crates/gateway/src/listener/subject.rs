@@ -62,7 +62,7 @@ fn text(attribute: &Attribute<'_>) -> Option<String> {
     let text = match tag {
         Tag::T61String => bytes.iter().copied().map(char::from).collect(),
         Tag::BmpString => {
-            let units = bytes.chunks_exact(2).map(|it| u16::from_be_bytes([it[0], it[1]]));
+            let units = bytes.as_chunks().0.iter().copied().map(u16::from_be_bytes);
             char::decode_utf16(units).collect::<Result<_, _>>().ok()?
         }
         _ => attribute.as_str().ok()?.to_owned(),

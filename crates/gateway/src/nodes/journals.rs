@@ -3,7 +3,6 @@
 //! The stream begins with a position, after which the writer's node sends each change as it reads it.
 
 use std::cell::{Cell, Ref, RefCell};
-use std::convert::Infallible;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -71,7 +70,7 @@ impl Journals {
         });
     }
 
-    async fn copy(&self, world: &dyn World, writer: Writer) -> io::Result<Infallible> {
+    async fn copy(&self, world: &dyn World, writer: Writer) -> io::Result<!> {
         let mut stream = BufReader::new(world.dial(writer.node).await.map_err(io::Error::other)?);
         stream.write_all(&stream_header::journal(writer.term)).await?;
         stream.flush().await?;

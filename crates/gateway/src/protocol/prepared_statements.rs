@@ -67,8 +67,8 @@ const UNKNOWN: [u8; 4] = 705u32.to_be_bytes();
 
 /// Whether a text has a parameter without a type among these.
 fn infers(text: &[u8], types: &[u8]) -> bool {
-    let given = types.get(2..).unwrap_or_default().chunks_exact(4);
-    let typed = given.take_while(|of| **of != [0; 4] && **of != UNKNOWN).count();
+    let (given, _) = types.get(2..).unwrap_or_default().as_chunks::<4>();
+    let typed = given.iter().take_while(|of| **of != [0; 4] && **of != UNKNOWN).count();
     // A match inside of a string does no harm.
     text.split(|byte| *byte == b'$').skip(1).any(|behind| {
         let digits = behind.iter().take_while(|byte| byte.is_ascii_digit()).count();

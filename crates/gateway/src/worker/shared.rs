@@ -180,7 +180,7 @@ impl Shared {
         let most = worker.view().wanted.clients_max as usize + limits::BEYOND_CLIENTS;
         let most = most.min(self.connections_top);
         let more = |connections: usize| (connections < most).then_some(connections + 1);
-        self.connections.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
+        self.connections.try_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
         Some(Connection(Arc::clone(self)))
     }
 
@@ -188,7 +188,7 @@ impl Shared {
     pub(crate) fn place(self: &Arc<Self>, worker: &Rc<Worker>) -> Option<Place> {
         let most = worker.view().wanted.clients_max as usize;
         let more = |clients: usize| (clients < most).then_some(clients + 1);
-        self.clients.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
+        self.clients.try_update(Ordering::Relaxed, Ordering::Relaxed, more).ok()?;
         self.has_had_clients.store(true, Ordering::Relaxed);
         let (worker, shared) = (Rc::clone(worker), Arc::clone(self));
         Some(Place { id: worker.client_id(), worker, shared })

@@ -282,7 +282,7 @@ impl Worker {
     /// A place among the transactions that wait for a writer. Dials the next writer for each.
     pub(crate) fn hold(&self, max: usize) -> Option<Held<'_>> {
         let more = |held| (held < max).then_some(held + 1);
-        self.held.fetch_update(Relaxed, Relaxed, more).ok()?;
+        self.held.try_update(Relaxed, Relaxed, more).ok()?;
         self.held_here.set(self.held_here.get() + 1);
         if let Some(node) = self.view().next_writer {
             self.spares.prepare(&self.world, node, self.held_here.get());

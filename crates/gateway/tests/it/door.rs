@@ -174,11 +174,7 @@ impl World for Town {
     fn role_here(&self, name: String) -> BoxFuture<'_, Result<Option<Role>, String>> {
         Box::pin(async move {
             let fails = |left: u64| left.checked_sub(1);
-            if self
-                .cluster
-                .no_roles
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, fails)
-                .is_ok()
+            if self.cluster.no_roles.try_update(Ordering::Relaxed, Ordering::Relaxed, fails).is_ok()
             {
                 return Err("the server starts".to_owned());
             }

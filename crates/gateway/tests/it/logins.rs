@@ -466,6 +466,7 @@ async fn a_missing_database_is_reported(mode: Mode) -> Result<()> {
 /// A certificate, its settings for the gateway, and those for a client that trusts it.
 fn certificate() -> Result<(Tls, rustls::ClientConfig)> {
     let key = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange: see SECURITY.md")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let private =
         rustls::pki_types::PrivateKeyDer::try_from(key.signing_key.serialize_der()).unwrap();

@@ -273,7 +273,9 @@ impl StrangeClient {
         let mut roots = rustls::RootCertStore::empty();
         let ca = rustls::pki_types::CertificateDer::from_pem_slice(trusted.cert_pem().as_bytes());
         roots.add(ca.unwrap()).unwrap();
-        rustls::ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange: see SECURITY.md")]
+        let provider = rustls::crypto::ring::default_provider();
+        rustls::ClientConfig::builder_with_provider(provider.into())
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots)

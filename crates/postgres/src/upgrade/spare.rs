@@ -146,7 +146,7 @@ pub async fn discard(spare: &ServerOptions) -> Result<(), Error> {
     });
     let locations = locations.await?;
     if let Some((node_data, major)) = node_data(spare) {
-        let version = Some(major).filter(|_| major_of(&node_data) != Some(major));
+        let version = (major_of(&node_data) != Some(major)).then_some(major);
         places::remove(spare, version, &locations, &tablespaces::links(&node_data)).await?;
     }
     // These directories go last, because they lead the next attempt to the tablespaces.

@@ -227,13 +227,13 @@ async fn restart_one(global: &Global, node: Option<NodeId>, wait: u64) -> Result
         api_client::print::<Restart>(global, request, |done| format!("{} restarted", done.node));
     let result = tokio::select! {
         result = restarted => result,
-        never = show_progress(global, node) => match never {},
+        never = show_progress(global, node) => never,
     };
     print_ended_sessions(global, since).await;
     result
 }
 
-async fn show_progress(global: &Global, node: Option<NodeId>) -> std::convert::Infallible {
+async fn show_progress(global: &Global, node: Option<NodeId>) -> ! {
     let mut waiting = Waiting::new(WRITER_WAIT);
     loop {
         tokio::time::sleep(5 * LOOK).await;

@@ -1,6 +1,5 @@
 //! Receives one peer's stream, hands whole transactions to the applier, and confirms them.
 
-use std::convert::Infallible;
 use std::path::Path;
 
 use quorate_core::Lsn;
@@ -23,7 +22,7 @@ pub(crate) async fn receive(
     (mut applier, mut stream): (Applier<'_>, Stream),
     questions: &Questions,
     partial: &mut Option<Partial>,
-) -> Result<Infallible, Error> {
+) -> Result<!, Error> {
     let (mut inbox, dir) = (Inbox::default(), region.home.spool_dir.as_path());
     if let Some(complete) = partial.take() {
         complete.replay(|data| inbox.add(Event::Data(data), dir)).await?;
@@ -82,7 +81,7 @@ async fn exchange(
     stream: &mut Stream,
     inbox: &mut Inbox,
     questions: &Questions,
-) -> Result<Infallible, Error> {
+) -> Result<!, Error> {
     let failed = Error::peer(&questions.address);
     let (mut feedback, begun) = (Feedback::default(), Instant::now());
     let (mut heard, mut next_batch) = (begun, begun);

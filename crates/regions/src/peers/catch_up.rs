@@ -53,7 +53,7 @@ pub(super) async fn catch_up(
             .await?;
     }
     if has_gap || has_changed {
-        let from = Some(source.peer.as_str()).filter(|_| !has_emptied);
+        let from = (!has_emptied).then_some(source.peer.as_str());
         applier.db.query("SELECT quorate.need_copy($1, NULL)", &[from]).await?;
     }
     source.run(&mut connection, "COMMIT").await?;

@@ -1,7 +1,6 @@
 //! Follows one peer: connects, checks its rules and its slot, and runs the stream and the repairs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -93,7 +92,7 @@ async fn attempt(
     region: &Region,
     peer: &Member,
     partial: &mut Option<Partial>,
-) -> Result<Infallible, Error> {
+) -> Result<!, Error> {
     check_own(region)?;
     let rules = region.own().rules;
     let (source, connection) = reach(region, &peer.name, &peer.gateways).await?;
@@ -135,8 +134,8 @@ async fn attempt(
         stopped = &mut stopped => return stopped,
         failed = polling => failed,
         lost = lost => lost,
-        never = region.keep(&task, || upkeep::compare(region, &source)) => match never {},
-        never = Box::pin(upkeep::watch_definitions(region, &source)) => match never {},
+        never = region.keep(&task, || upkeep::compare(region, &source)) => never,
+        never = Box::pin(upkeep::watch_definitions(region, &source)) => never,
     };
     if error.is_interruption() {
         // The applier finishes what has arrived.

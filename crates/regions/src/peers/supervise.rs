@@ -1,7 +1,6 @@
 //! Keeps this region's list of regions, and one task for each peer. Ends joins and removals.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use quorate_core::region::{COMMIT_TIMESTAMPS, RegionStage, Removal, role_of};
@@ -102,7 +101,7 @@ impl Stored {
 }
 
 /// Runs until the database fails.
-pub(crate) async fn supervise(region: &Arc<Region>) -> Result<Infallible, Error> {
+pub(crate) async fn supervise(region: &Arc<Region>) -> Result<!, Error> {
     let admin = region.home.admin().await?;
     let mut tasks = BTreeMap::new();
     loop {

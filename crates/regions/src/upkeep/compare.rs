@@ -6,8 +6,6 @@
 //! A walk ends at the key that was the peer's greatest when it began. The stream brings later rows,
 //! and steady inserts would otherwise keep the walk from ending.
 
-use std::convert::Infallible;
-
 use quorate_logical::{Connection, literal};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
@@ -65,7 +63,7 @@ pub(crate) fn compare_task(peer: &str) -> String {
 
 /// Copies and checks until something fails. The peer's stream must run: it brings the changes that
 /// follow a chunk.
-pub(crate) async fn compare(region: &Region, source: &Source) -> Result<Infallible, Error> {
+pub(crate) async fn compare(region: &Region, source: &Source) -> Result<!, Error> {
     let peer = source.peer.as_str();
     let mut db = region.home.session(&format!("compare {peer}")).await?;
     let mut reader = Reader::new(region, source);

@@ -3,7 +3,6 @@
 //! Every change that travels keeps them equal. Others do not: a change by hand, a statement for which
 //! PostgreSQL fires no event trigger, or a fault of Quorate.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use quorate_logical::Connection;
@@ -61,7 +60,7 @@ struct State {
 }
 
 /// Compares when a migration asks, and again while something differs.
-pub(crate) async fn watch_definitions(region: &Region, source: &Source) -> Infallible {
+pub(crate) async fn watch_definitions(region: &Region, source: &Source) -> ! {
     loop {
         let (is_asked, is_due) = {
             let shared = region.shared();

@@ -1,8 +1,6 @@
 //! Takes this region's steps in a migration, and those of an operator's commands. See
 //! [`crate::rules::migration`].
 
-use std::convert::Infallible;
-
 use quorate_api::regions::{MigrationStage, MigrationStep, RegionMigration};
 use tokio::time::timeout;
 
@@ -20,7 +18,7 @@ const RENEW: &str = "
     WHERE id = $1 AND until > clock_timestamp()";
 
 /// Runs until the database fails.
-pub(super) async fn run(region: &Region) -> Result<Infallible, Error> {
+pub(super) async fn run(region: &Region) -> Result<!, Error> {
     let admin = region.home.admin().await?;
     loop {
         let view = admin.view().await?.unwrap_or_default();

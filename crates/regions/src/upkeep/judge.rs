@@ -2,7 +2,6 @@
 //! have both versions. Its decision is an ordinary write, which reaches the other regions.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 
 use postgres_protocol::escape::escape_identifier;
 pub use quorate_api::regions::Keep;
@@ -66,7 +65,7 @@ impl Stored {
 }
 
 /// Decides conflicts until the database fails.
-pub(super) async fn run(region: &Region) -> Result<Infallible, Error> {
+pub(super) async fn run(region: &Region) -> Result<!, Error> {
     let mut db = region.home.session(JUDGE).await?;
     let due = format!(
         "SELECT coalesce(json_agg(json_build_array(table_name, key)), '[]') FROM (

@@ -1,7 +1,6 @@
 //! Background work of a region: heartbeats, rules, parked rows, tombstones, the judge, comparisons.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 
 use quorate_core::limits::REGION_LOCAL_TABLES_SHOWN;
 use quorate_logical::Connection;
@@ -66,7 +65,7 @@ const TIDY: &str = "align sequences and drop failed indexes";
 const COUNTS: &str = "count conflicts";
 
 /// Runs until it is dropped.
-pub(crate) async fn run(region: &Region) -> Infallible {
+pub(crate) async fn run(region: &Region) -> ! {
     tokio::join!(
         region.keep(HEARTBEATS, || beat(region)),
         region.keep(COMMITS, || save_commits(region)),
@@ -82,7 +81,7 @@ pub(crate) async fn run(region: &Region) -> Infallible {
     .0
 }
 
-async fn beat(region: &Region) -> Result<Infallible, Error> {
+async fn beat(region: &Region) -> Result<!, Error> {
     let admin = region.home.admin().await?;
     loop {
         admin.0.execute(BEAT, &[&micros(HORIZON_MARGIN)]).await?;
@@ -92,7 +91,7 @@ async fn beat(region: &Region) -> Result<Infallible, Error> {
 }
 
 /// Saves commit timestamps before PostgreSQL can discard them. They stay until the horizon has passed.
-async fn save_commits(region: &Region) -> Result<Infallible, Error> {
+async fn save_commits(region: &Region) -> Result<!, Error> {
     let admin = region.home.admin().await?;
     // A failover that loses saved timestamps loses the mark too, so they are saved again.
     admin.0.batch_execute("SET synchronous_commit = off").await?;
@@ -104,7 +103,7 @@ async fn save_commits(region: &Region) -> Result<Infallible, Error> {
     }
 }
 
-async fn keep_rules(region: &Region) -> Result<Infallible, Error> {
+async fn keep_rules(region: &Region) -> Result<!, Error> {
     let admin = region.home.admin().await?;
     loop {
         let begun = Instant::now();
@@ -133,7 +132,7 @@ fn publish_rules(
 }
 
 /// Follows what no event trigger reports: `setval`, and a concurrent build of an index that has failed.
-async fn tidy(region: &Region) -> Result<Infallible, Error> {
+async fn tidy(region: &Region) -> Result<!, Error> {
     let admin = region.home.admin().await?;
     admin.0.batch_execute(&format!("SET lock_timeout = {}", TIDY_LOCK_WAIT.as_millis())).await?;
     loop {
@@ -165,7 +164,7 @@ impl Admin {
     }
 }
 
-async fn keep_counts(region: &Region) -> Result<Infallible, Error> {
+async fn keep_counts(region: &Region) -> Result<!, Error> {
     let admin = region.home.admin().await?;
     loop {
         let begun = Instant::now();
@@ -199,7 +198,7 @@ impl Region {
 }
 
 /// Places parked rows again, and removes old tombstones.
-async fn settle(region: &Region) -> Result<Infallible, Error> {
+async fn settle(region: &Region) -> Result<!, Error> {
     let mut db = region.home.session_with("quorate:parked").await?;
     let mut forget_at = Instant::now() + FORGET_EVERY;
     loop {

@@ -4,8 +4,6 @@
 //! Event triggers reject the schema changes that would lead there. This task finds the rest: changes
 //! of roles, and `REASSIGN OWNED`.
 
-use std::convert::Infallible;
-
 use tokio::time::{Instant, sleep};
 
 use crate::limits::TICK;
@@ -15,7 +13,7 @@ use crate::{Error, Region};
 pub(super) const TASK: &str = "apply changes";
 
 /// Runs until the database fails.
-pub(super) async fn run(region: &Region) -> Result<Infallible, Error> {
+pub(super) async fn run(region: &Region) -> Result<!, Error> {
     let admin = region.home.admin().await?;
     let mut is_stopped = false;
     loop {

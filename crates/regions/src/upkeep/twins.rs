@@ -1,7 +1,5 @@
 //! Discards the parked twins that the horizon has passed. See [`crate::apply::twins`].
 
-use std::convert::Infallible;
-
 use tokio::time::sleep;
 
 use crate::apply::keys::Locked;
@@ -16,7 +14,7 @@ pub(super) const TASK: &str = "discard duplicate rows";
 const WHY: &str = "another row states the same fact, and differs only in its generated key";
 
 /// Runs until the database fails.
-pub(super) async fn run(region: &Region) -> Result<Infallible, Error> {
+pub(super) async fn run(region: &Region) -> Result<!, Error> {
     let mut db = region.home.session("twins").await?;
     let due = format!(
         "SELECT coalesce(json_agg(json_build_array(table_name, key)), '[]') FROM (

@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use maud::Markup;
+use maud::Html;
 use quorate_api::status::ClusterStatus;
 use quorate_core::NodeId;
 use quorate_core::document::Document;
@@ -96,5 +96,5 @@ pub(crate) struct Panel {
     /// Its state in one line, for the overview. Parts between backticks are shown as code.
     pub line: String,
     /// Everything else.
-    pub details: Markup,
+    pub details: Html,
 }

@@ -1,6 +1,6 @@
 //! A drill's report as one HTML file, which needs no other files.
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 use quorate_core::drill::{Millis, Record, Restored};
 use quorate_core::human_readable::{bytes, clock};
 
@@ -60,7 +60,7 @@ pub fn page(report: &Report, back: Option<&str>) -> String {
                 meta charset="utf-8";
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 title { (title) }
-                style { (PreEscaped(STYLE)) }
+                style { (Html::from_already_escaped_const(STYLE)) }
             }
             body {
                 @if let Some(back) = back { p { a href=(back) { "← back to the cluster" } } }
@@ -162,7 +162,7 @@ fn figures(record: &Record) -> Vec<(String, &'static str)> {
 }
 
 /// A bar chart of writes and errors over time, with the drill's steps above it.
-fn picture(report: &Report) -> Markup {
+fn picture(report: &Report) -> Html {
     let columns = merged(&report.rate);
     let top = columns.iter().map(|c| c.written.max(c.errors)).max().unwrap_or(0).max(1);
     let total_ms = (report.rate.len() as f64 * COLUMN.as_millis() as f64).max(1.0);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_api::status as operate;
 use quorate_api::status::ClusterStatus;
 use quorate_core::NodeId;
@@ -318,7 +318,7 @@ fn rebuild(node: NodeId, status: &ClusterStatus) -> Result<Consequence, String> 
 }
 
 /// Asks for a confirmation. `again`: the person had confirmed consequences that have changed since.
-pub(super) fn ask(consequence: &Consequence, again: bool) -> Markup {
+pub(super) fn ask(consequence: &Consequence, again: bool) -> Html {
     html! {
         section.ask.critical[consequence.grave] {
             @if again {
@@ -344,7 +344,7 @@ pub(super) fn ask(consequence: &Consequence, again: bool) -> Markup {
 }
 
 /// Reports that an action was not performed, and why.
-pub(super) fn cannot(because: &str) -> Markup {
+pub(super) fn cannot(because: &str) -> Html {
     html! {
         section.ask { h1 { "Quorate did nothing" } p { (prose(because)) } p { (leave("Back")) } }
     }
@@ -352,12 +352,12 @@ pub(super) fn cannot(because: &str) -> Markup {
 
 /// The link back to the actions. script.js follows it on Escape. It has the focus at first, so that
 /// pressing Enter too early changes nothing.
-fn leave(label: &str) -> Markup {
+fn leave(label: &str) -> Html {
     html! { a.button #leave href="/page/actions" autofocus { (label) } }
 }
 
 /// The forms that request an action.
-pub(super) fn offers(viewer: Viewer, picture: &Picture) -> Markup {
+pub(super) fn offers(viewer: Viewer, picture: &Picture) -> Html {
     if viewer == Viewer::Reader {
         return html! {
             p {
@@ -401,7 +401,7 @@ pub(super) fn offers(viewer: Viewer, picture: &Picture) -> Markup {
     }
 }
 
-fn offer(word: &str, title: &str, button: &str, choice: &Markup) -> Markup {
+fn offer(word: &str, title: &str, button: &str, choice: &Html) -> Html {
     html! {
         form method="get" action="/page/act" {
             h3 { (title) }

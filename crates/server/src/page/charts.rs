@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_api::status::{ClusterStatus, Member};
 use quorate_api::traffic::Tick;
 use quorate_core::NodeId;
@@ -33,7 +33,7 @@ pub(super) fn charts(
     lags: &LagHistory,
     period: Period,
     now: WallMillis,
-) -> Markup {
+) -> Html {
     let copies = ordered(status).into_iter().filter(|(_, m)| m.node.kind == NodeKind::Data);
     let standbys: Vec<_> = copies.filter(|(n, _)| status.writer != Some(*n)).collect();
     let points = |name: &NodeId| lags.get(name).map_or(&[][..], Vec::as_slice);
@@ -109,13 +109,7 @@ fn caption(member: &Member, points: &[Point]) -> Caption {
     Caption { text, limit }
 }
 
-fn chart(
-    name: NodeId,
-    member: &Member,
-    points: &[Point],
-    period: Period,
-    now: WallMillis,
-) -> Markup {
+fn chart(name: NodeId, member: &Member, points: &[Point], period: Period, now: WallMillis) -> Html {
     let limit = member.contract.max_lag.map(|l| l.as_millis() as f64);
     let worst = points.iter().map(|p| p.replay_ms).max();
     let caption = caption(member, points);
@@ -139,7 +133,7 @@ fn chart(
 }
 
 /// The gateway's throughput, and the duration of its writing transactions.
-pub(super) fn trend(ticks: &[Tick], now: WallMillis) -> Markup {
+pub(super) fn trend(ticks: &[Tick], now: WallMillis) -> Html {
     let span = Span { length: TREND_EVERY * TREND_POINTS_MAX as u32, now, steps: TREND_POINTS_MAX };
     let rate: Line = ticks.iter().map(|t| (t.at, t.rate)).collect();
     let times = |of: fn(&Tick) -> Option<u64>| -> Line {
@@ -279,7 +273,7 @@ impl Scale {
         limit: Option<f64>,
         lines: &[(&str, Line)],
         ago: &str,
-    ) -> Markup {
+    ) -> Html {
         let across = |class: &str, value: f64| {
             let y = px(self.y(value));
             html! { line class=(class) x1=(px(LEFT)) x2=(px(WIDTH)) y1=(y) y2=(y) {} }

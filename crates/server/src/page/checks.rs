@@ -1,7 +1,7 @@
 //! The sections about alerts and about the review, and the page of a runbook.
 
 use axum::http::StatusCode;
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_advisor::review::{Item, Verdict};
 use quorate_advisor::runbooks;
 use quorate_api::status::{AlertStatus, Stage};
@@ -10,7 +10,7 @@ use crate::markup::Head::Text;
 use crate::markup::{Level, head, moment, plain, prose, tag, wide};
 
 /// Firing, silenced and pending alerts.
-pub(super) fn alerts(alerts: &[AlertStatus]) -> Markup {
+pub(super) fn alerts(alerts: &[AlertStatus]) -> Html {
     if alerts.is_empty() {
         return html! { p { (tag(Level::Good, "ok")) " No alert is firing." } };
     }
@@ -23,7 +23,7 @@ pub(super) fn alerts(alerts: &[AlertStatus]) -> Markup {
     wide("Alerts", &table)
 }
 
-fn row(told: &AlertStatus) -> Markup {
+fn row(told: &AlertStatus) -> Html {
     let alert = &told.alert;
     html! { tr {
         th scope="row" data-label="Alert" {
@@ -46,7 +46,7 @@ fn row(told: &AlertStatus) -> Markup {
 }
 
 /// The runbook of this name, as plain text.
-pub(super) fn runbook(name: &str) -> (StatusCode, Markup) {
+pub(super) fn runbook(name: &str) -> (StatusCode, Html) {
     let text = runbooks::page(name);
     let status = if text.is_some() { StatusCode::OK } else { StatusCode::NOT_FOUND };
     let content = html! { section.ask {
@@ -63,7 +63,7 @@ pub(super) fn runbook(name: &str) -> (StatusCode, Markup) {
 }
 
 /// The result of `quorate review`. Only refuted items are not folded.
-pub(super) fn review(items: &[Item]) -> Markup {
+pub(super) fn review(items: &[Item]) -> Html {
     if items.is_empty() {
         let text = "The review is still running. Wait a moment, or run ";
         return html! { p { (text) code { "quorate review" } "." } };
@@ -88,7 +88,7 @@ pub(super) fn review(items: &[Item]) -> Markup {
     }
 }
 
-fn table<'a>(items: impl Iterator<Item = &'a Item>) -> Markup {
+fn table<'a>(items: impl Iterator<Item = &'a Item>) -> Html {
     html! { table {
         (head(&[
             Text("Requirement"), Text("Result"), Text("Evidence"),

@@ -1,6 +1,6 @@
 //! The section about the clients of all gateways. Pure.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_api::clients::{COLUMNS, ClientsReport, Row};
 
 use super::limits::CLIENTS_SHOWN_MAX;
@@ -10,7 +10,7 @@ use crate::markup::{Head, Level, head, tag, wide};
 pub(super) const NAME: &str = "clients";
 
 /// `report` is `None` if it was not ready in time.
-pub(super) fn clients(report: Option<&ClientsReport>, shows_statements: bool) -> Markup {
+pub(super) fn clients(report: Option<&ClientsReport>, shows_statements: bool) -> Html {
     let Some(report) = report else {
         return html! { p { "This node could not list the clients in time." } };
     };
@@ -40,7 +40,7 @@ pub(super) fn clients(report: Option<&ClientsReport>, shows_statements: bool) ->
     }
 }
 
-fn row(row: &Row<'_>, shows_statements: bool) -> Markup {
+fn row(row: &Row<'_>, shows_statements: bool) -> Html {
     html! { tbody {
         tr {
             @for (label, cell) in COLUMNS.iter().zip(&row.cells) {

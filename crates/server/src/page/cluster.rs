@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_advisor::commit_waits::end;
 use quorate_advisor::explain::by_number;
 use quorate_api::status::{self as operate, ClusterStatus, Member, serving};
@@ -23,7 +23,7 @@ use crate::markup::Head::{Explained, Figure, Text};
 use crate::markup::{Level, head, ms, or_dash, plain, prose, sideways, tag, wide};
 
 /// The writer, and below it all other nodes by zone.
-pub(super) fn map(status: &ClusterStatus) -> Markup {
+pub(super) fn map(status: &ClusterStatus) -> Html {
     let writer = status.writer;
     let mut zones: BTreeMap<&str, Vec<(NodeId, &Member)>> = BTreeMap::new();
     for (name, member) in ordered(status).into_iter().filter(|(n, _)| writer != Some(*n)) {
@@ -61,7 +61,7 @@ pub(super) fn map(status: &ClusterStatus) -> Markup {
     }
 }
 
-fn writer_card(status: &ClusterStatus, name: NodeId, member: &Member) -> Markup {
+fn writer_card(status: &ClusterStatus, name: NodeId, member: &Member) -> Html {
     let (level, word) = state(member);
     let level = if is_heard(status, name) { level } else { Level::Critical };
     let server = member.status.as_ref().and_then(|s| s.server.as_ref());
@@ -86,7 +86,7 @@ fn writer_card(status: &ClusterStatus, name: NodeId, member: &Member) -> Markup 
     }
 }
 
-fn coordinator(status: &ClusterStatus, name: NodeId) -> Markup {
+fn coordinator(status: &ClusterStatus, name: NodeId) -> Html {
     html! {
         @if status.leader == Some(name) {
             span.tag title="The Raft leader, which runs elections" { "coordinator" }
@@ -124,7 +124,7 @@ fn is_unremarkable(status: &ClusterStatus, name: NodeId, member: &Member) -> boo
 }
 
 /// Healthy nodes of a large cluster, each with its lag.
-fn chips(status: &ClusterStatus, nodes: &[(NodeId, &Member)]) -> Markup {
+fn chips(status: &ClusterStatus, nodes: &[(NodeId, &Member)]) -> Html {
     let chip = |name: NodeId, member: &Member| {
         let witness = member.node.kind == NodeKind::Witness;
         let role = if witness { "witness" } else { member.role.as_str() };
@@ -149,7 +149,7 @@ fn next(status: &ClusterStatus) -> Option<NodeId> {
 }
 
 /// A node other than the writer. `many`: the cluster is large, so the card leaves out positions.
-fn card(status: &ClusterStatus, name: NodeId, member: &Member, many: bool) -> Markup {
+fn card(status: &ClusterStatus, name: NodeId, member: &Member, many: bool) -> Html {
     let (level, word) = state(member);
     // A standby of a lost writer may still report that it follows.
     let lost = status.writer.is_some_and(|w| !is_heard(status, w));
@@ -182,7 +182,7 @@ fn card(status: &ClusterStatus, name: NodeId, member: &Member, many: bool) -> Ma
 }
 
 /// Where a standby gets its WAL, and its lag.
-fn hop(status: &ClusterStatus, name: NodeId, member: &Member) -> Markup {
+fn hop(status: &ClusterStatus, name: NodeId, member: &Member) -> Html {
     let Some(link) = link(status, name) else { return no_hop(status, member) };
     let missing = end(status).map(|end| end.bytes_since(link.flushed));
     html! {
@@ -211,7 +211,7 @@ fn hop(status: &ClusterStatus, name: NodeId, member: &Member) -> Markup {
 }
 
 /// Why a standby receives no WAL, in the sentence that the standby reported.
-fn no_hop(status: &ClusterStatus, member: &Member) -> Markup {
+fn no_hop(status: &ClusterStatus, member: &Member) -> Html {
     let report = member.status.as_ref().filter(|_| operate::is_heard(member));
     // This rule's sentence only says that the standby follows.
     let why = report.map(|s| &s.because).filter(|b| b.rule != "following");
@@ -237,7 +237,7 @@ pub(super) fn ordered(status: &ClusterStatus) -> Vec<(NodeId, &Member)> {
 }
 
 /// The purpose, the limit and the lag of each copy, and whether it keeps its contract.
-pub(super) fn contracts(status: &ClusterStatus) -> Markup {
+pub(super) fn contracts(status: &ClusterStatus) -> Html {
     let copies = ordered(status).into_iter().filter(|(_, m)| m.node.kind == NodeKind::Data);
     let many = status.nodes.len() > CARDS_FULL_MAX;
     let kept = |name: NodeId, member: &Member| {
@@ -269,7 +269,7 @@ pub(super) fn contracts(status: &ClusterStatus) -> Markup {
 }
 
 /// Copies grouped by equal contracts, each with its lag.
-fn grouped(copies: &[(NodeId, &Member)]) -> Markup {
+fn grouped(copies: &[(NodeId, &Member)]) -> Html {
     let mut kinds: BTreeMap<_, Vec<&(NodeId, &Member)>> = BTreeMap::new();
     for copy in copies {
         let contract = &copy.1.contract;
@@ -295,7 +295,7 @@ fn lately(late: Percentiles) -> String {
     [late.p50_ms, late.p95_ms, late.p99_ms, late.max_ms].map(ms).join(" · ")
 }
 
-fn contract(status: &ClusterStatus, name: NodeId, member: &Member) -> Markup {
+fn contract(status: &ClusterStatus, name: NodeId, member: &Member) -> Html {
     let contract = &member.contract;
     let is_writer = status.writer == Some(name);
     html! { tr {
@@ -331,7 +331,7 @@ fn contract(status: &ClusterStatus, name: NodeId, member: &Member) -> Markup {
 }
 
 /// The standbys in the order in which they would become the writer, and why some cannot.
-pub(super) fn candidates(status: &ClusterStatus) -> Markup {
+pub(super) fn candidates(status: &ClusterStatus) -> Html {
     let all: Vec<(usize, &Candidate)> = status.candidates.iter().enumerate().collect();
     let few = all.len() <= CANDIDATES_OPEN_MAX;
     let matters = |c: &Candidate| few || c.eligible || should_be_able(status, c.node);
@@ -371,7 +371,7 @@ fn should_be_able(status: &ClusterStatus, node: NodeId) -> bool {
 }
 
 /// All nodes with their last reports.
-pub(super) fn nodes(status: &ClusterStatus) -> Markup {
+pub(super) fn nodes(status: &ClusterStatus) -> Html {
     let table = html! { table {
         (head(&[
             Text("Node"), Text("State"), Figure("Timeline"), Figure("WAL end"),
@@ -388,7 +388,7 @@ pub(super) fn nodes(status: &ClusterStatus) -> Markup {
     }
 }
 
-fn node(status: &ClusterStatus, name: NodeId, member: &Member) -> Markup {
+fn node(status: &ClusterStatus, name: NodeId, member: &Member) -> Html {
     let (level, word) = state(member);
     let report = member.status.as_ref();
     let server = report.and_then(|s| s.server.as_ref());

@@ -1,6 +1,6 @@
 //! Two sections: the copies that a commit needs, and the pools and routes of this node's gateway.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_advisor::commit_waits::{self, Part};
 use quorate_advisor::explain::{level_words, rule_words};
 use quorate_api::status::ClusterStatus;
@@ -17,7 +17,7 @@ pub(super) fn commits(
     status: &ClusterStatus,
     document: &Document,
     traffic: Option<&Traffic>,
-) -> Markup {
+) -> Html {
     let done = level_words(&status.authority.rules, document.level);
     let rules: Vec<String> = status.authority.rules.iter().map(rule_words).collect();
     let changing = status.authority.rules.len() > 1;
@@ -37,7 +37,7 @@ pub(super) fn commits(
 }
 
 /// The standbys in the commit rule, and the WAL that each lacks.
-fn waits(status: &ClusterStatus, document: &Document) -> Markup {
+fn waits(status: &ClusterStatus, document: &Document) -> Html {
     let copies = commit_waits::copies(status, document.level);
     if copies.is_empty() {
         return html! {};
@@ -61,7 +61,7 @@ fn waits(status: &ClusterStatus, document: &Document) -> Markup {
 }
 
 /// Pools and routes of this node's gateway.
-pub(super) fn gateway(status: &ClusterStatus, traffic: Option<&Traffic>) -> Markup {
+pub(super) fn gateway(status: &ClusterStatus, traffic: Option<&Traffic>) -> Html {
     let Some(traffic) = traffic else {
         let text = format!("The gateway of {} did not report in time. Wait a moment.", status.me);
         return html! { p { (text) } };
@@ -86,7 +86,7 @@ pub(super) fn gateway(status: &ClusterStatus, traffic: Option<&Traffic>) -> Mark
     }
 }
 
-fn routes(routes: &[RouteLine]) -> Markup {
+fn routes(routes: &[RouteLine]) -> Html {
     let all = routes.iter().map(|r| r.count).sum::<u64>().max(1);
     html! { table {
         (head(&[
@@ -122,7 +122,7 @@ fn reason(label: &str) -> &str {
     }
 }
 
-fn pools(pools: &[PoolLine]) -> Markup {
+fn pools(pools: &[PoolLine]) -> Html {
     html! { table {
         (head(&[
             Text("Pool"), Text("Server"), Figure("Busy"), Figure("Open"), Figure("Limit"),

@@ -6,7 +6,7 @@ mod tables;
 
 use std::ops::Range;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_api::database::DatabaseReport;
 use quorate_api::queries::QueriesReport;
 
@@ -36,7 +36,7 @@ pub(crate) struct Reports {
 pub(super) fn contents(
     reports: Option<&Reports>,
     shows_statements: bool,
-) -> [Markup; SECTIONS.len()] {
+) -> [Html; SECTIONS.len()] {
     let Some(Reports { load, queries }) = reports else {
         return SECTIONS.map(|_| html! { p { "This node could not ask the others in time." } });
     };
@@ -61,7 +61,7 @@ fn listing<'a, const N: usize>(
     label: &str,
     (columns, figures): ([&'static str; N], Range<usize>),
     rows: impl Iterator<Item = ([String; N], Option<&'a String>)>,
-) -> Markup {
+) -> Html {
     let heading =
         |(at, name)| if figures.contains(&at) { Head::Figure(name) } else { Head::Text(name) };
     let table = html! { table.listing {

@@ -1,6 +1,6 @@
 //! The sections about events and about drills.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_core::drill::{Millis, Outcome, Record, Running};
 use quorate_core::state::Event;
 
@@ -9,15 +9,15 @@ use crate::markup::Head::{Figure, Text};
 use crate::markup::{Level, head, moment, or_dash, plain, prose, tag, time_of, wide};
 
 /// Events, newest first.
-pub(super) fn events(events: &[Event]) -> Markup {
+pub(super) fn events(events: &[Event]) -> Html {
     // Only the first event of each day shows the date.
     let mut before = None;
     let mut lines = events.iter().map(|event| {
         let day = event.at / DAY_MS;
         line(event, before.replace(day) != Some(day))
     });
-    let open: Vec<Markup> = lines.by_ref().take(EVENTS_OPEN_MAX).collect();
-    let folded: Vec<Markup> = lines.collect();
+    let open: Vec<Html> = lines.by_ref().take(EVENTS_OPEN_MAX).collect();
+    let folded: Vec<Html> = lines.collect();
     html! {
         @if events.is_empty() { p { "No events yet." } }
         ol.timeline { @for line in open { (line) } }
@@ -33,7 +33,7 @@ pub(super) fn events(events: &[Event]) -> Markup {
 }
 
 /// The newest events, for the overview.
-pub(super) fn recent(events: &[Event]) -> Markup {
+pub(super) fn recent(events: &[Event]) -> Html {
     html! {
         @if events.is_empty() { p { "No events yet." } }
         ol.timeline { @for event in events.iter().take(EVENTS_RECENT_MAX) { (line(event, true)) } }
@@ -42,7 +42,7 @@ pub(super) fn recent(events: &[Event]) -> Markup {
 
 const DAY_MS: u64 = 86_400_000;
 
-fn line(event: &Event, with_day: bool) -> Markup {
+fn line(event: &Event, with_day: bool) -> Html {
     html! {
         li class=(colour(&event.kind)) {
             @if with_day { (moment(event.at)) } @else { (time_of(event.at)) } " "
@@ -65,7 +65,7 @@ fn colour(kind: &str) -> &'static str {
 }
 
 /// The running drill, and past ones.
-pub(super) fn drills(running: Option<&Running>, drills: &[Record]) -> Markup {
+pub(super) fn drills(running: Option<&Running>, drills: &[Record]) -> Html {
     let (open, folded) = drills.split_at(drills.len().min(DRILLS_OPEN_MAX));
     html! {
         @if let Some(drill) = running {
@@ -85,7 +85,7 @@ pub(super) fn drills(running: Option<&Running>, drills: &[Record]) -> Markup {
     }
 }
 
-fn table(drills: &[Record]) -> Markup {
+fn table(drills: &[Record]) -> Html {
     html! { table {
         (head(&[
             Figure("Number"), Text("Drill"), Text("When"), Text("Result"), Figure("Writes lost"),
@@ -93,7 +93,7 @@ fn table(drills: &[Record]) -> Markup {
         ]))
         tbody { @for record in drills {
             // The drill `restore` has no clients.
-            @let m = Some(&record.measures).filter(|_| record.drill.archive().is_none());
+            @let m = record.drill.archive().is_none().then_some(&record.measures);
             tr {
                 td.n data-label="Number" { (record.id) }
                 th scope="row" data-label="Drill" { (record.drill) }
@@ -114,7 +114,7 @@ fn table(drills: &[Record]) -> Markup {
     } }
 }
 
-fn outcome(outcome: Outcome) -> Markup {
+fn outcome(outcome: Outcome) -> Html {
     match outcome {
         Outcome::Passed => tag(Level::Good, "passed"),
         Outcome::Failed => tag(Level::Critical, "failed"),

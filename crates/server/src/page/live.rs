@@ -3,7 +3,6 @@
 //! One task renders the page at intervals while at least one browser watches.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
@@ -258,12 +257,12 @@ struct Stream {
 
 impl hyper::body::Body for Stream {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         let bytes = ready!(self.events.poll_recv(cx));
         Poll::Ready(bytes.map(|bytes| Ok(Frame::data(bytes))))
     }

@@ -11,7 +11,7 @@ use axum::http::{Extensions, HeaderMap, Method, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 
 use super::answer;
@@ -87,13 +87,13 @@ fn require_https(request: &Request, tls: WebTls) -> Option<Response> {
     })
 }
 
-fn page(guard: &Guard, content: &Markup) -> Markup {
+fn page(guard: &Guard, content: &Html) -> Html {
     let me = guard.me();
     let frame = Frame { title: "Log in · Quorate", me, cluster: "", viewer: Viewer::Reader };
     frame.around(&html! {}, content, None)
 }
 
-fn login_form(guard: &Guard, wrong: Option<&str>) -> Markup {
+fn login_form(guard: &Guard, wrong: Option<&str>) -> Html {
     page(
         guard,
         &html! {
@@ -118,7 +118,7 @@ fn login_form(guard: &Guard, wrong: Option<&str>) -> Markup {
 }
 
 /// Shown instead of the form if the connection is not encrypted.
-fn needs_https(guard: &Guard) -> Markup {
+fn needs_https(guard: &Guard) -> Html {
     page(
         guard,
         &html! {

@@ -45,7 +45,7 @@ use axum::routing::get;
 use guard::{LOGIN, LoginCheck};
 use live::{Live, Watcher};
 pub(crate) use login::guarded;
-use maud::{Markup, html};
+use maud::{Html, html};
 use picture::{Local, Period, Source};
 use quorate_core::Because;
 use quorate_core::state::Change;
@@ -84,7 +84,7 @@ pub(crate) fn routes(meter: Meter) -> Router<Api> {
         .layer(Extension(live))
 }
 
-fn answer(status: StatusCode, page: Markup) -> Response {
+fn answer(status: StatusCode, page: Html) -> Response {
     answer_with_policy(POLICY, status, &page.into_string())
 }
 
@@ -190,7 +190,7 @@ fn changes(
 }
 
 /// A page without sections, such as a question or a runbook.
-fn framed(api: &Api, viewer: Viewer, title: &str, content: &Markup) -> Markup {
+fn framed(api: &Api, viewer: Viewer, title: &str, content: &Html) -> Html {
     let cluster = &api.agent.status().cluster();
     let frame = Frame { title, me: api.node.parts.me, cluster, viewer };
     frame.around(&html! {}, content, None)
@@ -218,7 +218,7 @@ async fn ask(
     }
 }
 
-fn question(api: &Api, status: StatusCode, content: &Markup) -> Response {
+fn question(api: &Api, status: StatusCode, content: &Html) -> Response {
     answer(status, framed(api, Viewer::Operator, "Are you sure? · Quorate", content))
 }
 

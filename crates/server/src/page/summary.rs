@@ -1,6 +1,6 @@
 //! The overview's list: one line for each part of the cluster, with a link to its details. Pure.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_advisor::explain::rule_words;
 use quorate_advisor::review::Verdict;
 use quorate_api::status::{ClusterStatus, Stage};
@@ -11,7 +11,7 @@ use super::picture::Picture;
 use super::views::address;
 use crate::markup::{Level, count, ms, prose};
 
-pub(super) fn summary(picture: &Picture) -> Markup {
+pub(super) fn summary(picture: &Picture) -> Html {
     let status = &picture.status;
     let worst = |is_about: &dyn Fn(&Finding) -> bool| {
         status.findings.iter().filter(|finding| is_about(finding)).map(|f| f.severity).max()
@@ -33,7 +33,7 @@ pub(super) fn summary(picture: &Picture) -> Markup {
 }
 
 /// A row without a finding has no sign: a tick beside "no archive" would mislead.
-fn row(view: &str, title: &str, severity: Option<Severity>, line: &str) -> Markup {
+fn row(view: &str, title: &str, severity: Option<Severity>, line: &str) -> Html {
     let level = severity.map(Level::from);
     html! { div class=[level.map(Level::word)] {
         dt { a href=(address(view)) { (title) } }

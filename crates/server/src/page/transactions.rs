@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use axum::extract::{Extension, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Redirect, Response};
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_agent::features::backup::{table_files, with_catalog};
 use quorate_agent::node::wall_millis;
 use quorate_undo::{LINES, Recent, Search};
@@ -55,7 +55,7 @@ async fn recent(api: &Api) -> Result<Recent, String> {
     found.await?.map_err(|error| format!("{:#}", anyhow::Error::from(error)))
 }
 
-fn list(Recent { since, transactions }: &Recent) -> Markup {
+fn list(Recent { since, transactions }: &Recent) -> Html {
     let columns = [
         Head::Text("committed"),
         Head::Figure("ID"),

@@ -3,7 +3,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 use quorate_advisor::explain::explain;
 use quorate_api::clients::ClientsReport;
 use quorate_core::NodeId;
@@ -31,7 +31,7 @@ pub(super) struct Section {
 }
 
 impl Section {
-    fn new(id: &'static str, title: &'static str, content: Markup) -> Self {
+    fn new(id: &'static str, title: &'static str, content: Html) -> Self {
         let html: Arc<str> = quorate_core::visible::html(&content.into_string()).into();
         let mut hasher = DefaultHasher::new();
         html.hash(&mut hasher);
@@ -109,7 +109,7 @@ pub(super) fn personal(viewer: Viewer, picture: &Picture) -> [Section; 2] {
     ]
 }
 
-fn login(viewer: Viewer) -> Markup {
+fn login(viewer: Viewer) -> Html {
     match viewer {
         Viewer::Reader => html! { "read-only · " a href="/page/login" { "log in" } },
         Viewer::Operator => html! {
@@ -121,7 +121,7 @@ fn login(viewer: Viewer) -> Markup {
 }
 
 /// One sentence about the whole cluster, and its problems.
-fn now(verdict: &Verdict) -> Markup {
+fn now(verdict: &Verdict) -> Html {
     let all = &verdict.troubles;
     // One more problem takes no more room than a line that unfolds it.
     let most = TROUBLES_OPEN_MAX + usize::from(all.len() == TROUBLES_OPEN_MAX + 1);
@@ -141,7 +141,7 @@ fn now(verdict: &Verdict) -> Markup {
     }
 }
 
-fn troubles(troubles: &[Trouble]) -> Markup {
+fn troubles(troubles: &[Trouble]) -> Html {
     html! { ul.troubles { @for trouble in troubles {
         li class=(trouble.level.word()) {
             b { (label(trouble.level)) } " " (prose(&trouble.text))
@@ -159,7 +159,7 @@ fn label(level: Level) -> &'static str {
 }
 
 /// The output of `quorate explain --long`.
-fn explanation(picture: &Picture) -> Markup {
+fn explanation(picture: &Picture) -> Html {
     let explanation = explain(&picture.status, &picture.document);
     // The top of the page already shows the warnings.
     let risks: Vec<&String> =
@@ -188,7 +188,7 @@ pub(super) fn page(
     (lags, period): (&LagHistory, Period),
     viewer: Viewer,
     notice: Option<&str>,
-) -> Option<Markup> {
+) -> Option<Html> {
     let (status, views) = (&picture.status, views(picture));
     let view = views.iter().find(|view| view.name == name)?;
     let mut all = sections(picture);
@@ -218,14 +218,14 @@ pub(super) fn page(
     Some(frame.around(&nav, &content, Some(period)))
 }
 
-fn framed(section: &Section) -> Markup {
+fn framed(section: &Section) -> Html {
     let Section { id, title, html, mark } = section;
     let title_id = format!("{id}-title");
     html! {
         section id=(id) .block aria-labelledby=(title_id) {
             h2 id=(title_id) { (title) }
             div.live data-mark=(format!("{mark:x}")) {
-                (maud::PreEscaped(html.as_ref()))
+                (Html::from_already_escaped(html.to_string()))
             }
         }
     }
@@ -245,7 +245,7 @@ pub(super) struct Frame<'a> {
 
 impl Frame<'_> {
     /// A page with this content. `live` is the period of the charts, on a page that updates itself.
-    pub(super) fn around(&self, nav: &Markup, content: &Markup, live: Option<Period>) -> Markup {
+    pub(super) fn around(&self, nav: &Html, content: &Html, live: Option<Period>) -> Html {
         html! {
             (DOCTYPE)
             html lang="en" {
@@ -275,7 +275,7 @@ impl Frame<'_> {
                         @let login = Section::new("login", "", login(self.viewer));
                         div id=(login.id) {
                             div.live data-mark=(format!("{:x}", login.mark)) {
-                                (maud::PreEscaped(login.html.as_ref()))
+                                (Html::from_already_escaped(login.html.to_string()))
                             }
                         }
                     }
@@ -312,7 +312,7 @@ mod tests {
 
     fn view(picture: &Picture, name: &str) -> Option<String> {
         let charts = (&lags(&picture.status), Period::Minutes);
-        page(picture, name, charts, Viewer::Reader, None).map(Markup::into_string)
+        page(picture, name, charts, Viewer::Reader, None).map(Html::into_string)
     }
 
     /// All views, one after the other.

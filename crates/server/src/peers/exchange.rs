@@ -143,8 +143,7 @@ pub(super) async fn send(stream: &mut LinkStream, reply: &Reply<Signed>) -> Resu
 /// The CA that the link port at this address shows. That alone proves nothing.
 async fn shown_ca(address: &str) -> Result<Fingerprint> {
     let reader = Arc::new(CaReader::default());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut config = ClientConfig::builder_with_provider(provider)
+    let mut config = ClientConfig::builder_with_provider(crate::tls::provider())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
         .with_custom_certificate_verifier(Arc::clone(&reader) as _)

@@ -109,6 +109,7 @@ async fn compare(dir: &Path, case: &str, version: &'static SupportedProtocolVers
 }
 
 fn acceptor(name: &Path, version: &'static SupportedProtocolVersion) -> TlsAcceptor {
+    #[expect(deprecated, reason = "ring has no post-quantum key exchange: see SECURITY.md")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let chain = CertificateDer::pem_file_iter(name.with_extension("chain")).unwrap();
     let key = PrivateKeyDer::from_pem_file(name.with_extension("key")).unwrap();

@@ -1,6 +1,5 @@
 //! HTTP: checks a request's signature, and limits its size and the number of requests at once.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -25,7 +24,7 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 pub(crate) async fn serve(stream: Box<dyn Stream>, current: impl Fn() -> Arc<Service>) {
     let service = hyper::service::service_fn(move |request| {
         let service = current();
-        async move { Ok::<_, Infallible>(service.respond(request).await) }
+        async move { Ok::<_, !>(service.respond(request).await) }
     });
     let mut builder = http1::Builder::new();
     builder

@@ -3,7 +3,6 @@
 //! Every later writer has that WAL, too, so the archive never holds a branch that the cluster gave
 //! up. The archiver keeps no state on disk: each writer continues where the archive ends.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -101,7 +100,7 @@ impl<const IS_SECOND: bool> WriterWork<Option<Left>> for WalArchive<IS_SECOND> {
         }
         // The archive may never answer.
         tokio::select! {
-            never = store_wal(archive, &self.database, work) => match never {},
+            never = store_wal(archive, &self.database, work) => never,
             () = turn.over() => {}
         }
     }
@@ -111,7 +110,7 @@ impl<const IS_SECOND: bool> WriterWork<Option<Left>> for WalArchive<IS_SECOND> {
     }
 }
 
-async fn store_wal(archive: &Archive, database: &Database, work: &Work) -> Infallible {
+async fn store_wal(archive: &Archive, database: &Database, work: &Work) -> ! {
     let node = &archive.node;
     let mut released = node.parts.aggregator.watch();
     let mut begun: Option<Archiver> = None;

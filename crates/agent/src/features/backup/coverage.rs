@@ -1,6 +1,5 @@
 //! Keeps a summary of the archive's listing, which the writer's heartbeats carry to all nodes.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -66,7 +65,7 @@ pub(super) async fn run(archive: Arc<Archive>) {
         };
         let read = tokio::select! {
             read = apart(summarize) => read,
-            never = report_silence(&archive) => match never {},
+            never = report_silence(&archive) => never,
             () = replaced(node, archive.id, Some(&basis.place.to)) => continue,
         };
         match read {
@@ -90,7 +89,7 @@ pub(super) fn is_closed(listing: &Listing, gap: Gap) -> bool {
 }
 
 /// A listing that hangs is awaited, because each further one would take another thread.
-async fn report_silence(archive: &Archive) -> Infallible {
+async fn report_silence(archive: &Archive) -> ! {
     sleep(COVERAGE_EVERY).await;
     archive.cannot_list(Some(format!("it has not answered for {}", seconds(COVERAGE_EVERY))));
     std::future::pending().await

@@ -192,8 +192,8 @@ impl World {
         self.overlaps = true;
         self.tears = tears;
         let mut early = Early::new(&self.nodes[0], self.nodes.len());
-        for standby in 1..self.nodes.len() {
-            early.flushed(standby, self.nodes[standby].wal.len() as u8);
+        for (standby, node) in self.nodes.iter().enumerate().skip(1) {
+            early.flushed(standby, node.wal.len() as u8);
         }
         self.nodes[0].own.as_mut().unwrap().early = Some(early);
         (1..self.nodes.len()).for_each(|standby| tails::link(self, Flaw::None, standby, 0));

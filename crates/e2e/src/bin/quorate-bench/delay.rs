@@ -142,7 +142,7 @@ impl Queue {
         rustix::net::send(&self.0, &message, SendFlags::empty()).map(drop)
     }
 
-    fn release_in_time(&self, one_way_us: &AtomicU64) -> Result<std::convert::Infallible> {
+    fn release_in_time(&self, one_way_us: &AtomicU64) -> Result<!> {
         rustix::process::nice(HIGHEST_PRIORITY)?;
         rustix::thread::set_current_timer_slack(std::num::NonZeroU64::new(1))?;
         let mut held = VecDeque::<(Instant, u32)>::new();

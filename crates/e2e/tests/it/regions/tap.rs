@@ -35,10 +35,16 @@ impl Taps {
         let key = PrivateKeyDer::Pkcs8(pair.signing_key.serialize_der().into());
         let mut roots = RootCertStore::empty();
         roots.add(certificate.clone())?;
-        let server = ServerConfig::builder()
+        #[expect(deprecated, reason = "ring has no post-quantum key exchange: see SECURITY.md")]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let server = ServerConfig::builder_with_provider(provider.clone())
+            .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(vec![certificate], key)?;
-        let client = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        let client = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         Ok(Self {
             runtime: tokio::runtime::Builder::new_multi_thread()
                 .worker_threads(1)

@@ -118,8 +118,7 @@ async fn write_rows(gateways: Vec<u16>, password: String, shared: std::sync::Arc
     let mut id: i64 = std::time::SystemTime::now()
         .duration_since(std::time::UNIX_EPOCH)
         .map_or(0, |d| d.as_micros() as i64);
-    for turn in 0.. {
-        let port = gateways[turn % gateways.len()];
+    for port in gateways.into_iter().cycle() {
         let Ok(client) = connect(port, &password, "postgres").await else {
             tokio::time::sleep(WRITE_EVERY).await;
             continue;

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_api::database::{DatabaseReport, INTERVAL_MS, Interval, NodeDatabase, Wait};
 use quorate_api::queries::{MINUTES_MAX, greatest};
 use quorate_core::NodeId;
@@ -24,7 +24,7 @@ const TOP: f64 = 8.0;
 const BASE: f64 = 108.0;
 const HEIGHT: f64 = 124.0;
 
-pub(super) fn sessions(report: &DatabaseReport) -> Markup {
+pub(super) fn sessions(report: &DatabaseReport) -> Html {
     let mut nodes = Vec::from_iter(&report.nodes);
     let busy = |node: &NodeDatabase| node.intervals.iter().map(total).sum::<f64>() as u64;
     nodes.sort_by_key(|(name, node)| (Some(**name) != report.writer, Reverse(busy(node))));
@@ -49,7 +49,7 @@ pub(super) fn sessions(report: &DatabaseReport) -> Markup {
     }
 }
 
-fn chart(report: &DatabaseReport, name: NodeId, node: &NodeDatabase, most: f64) -> Markup {
+fn chart(report: &DatabaseReport, name: NodeId, node: &NodeDatabase, most: f64) -> Html {
     let from = (report.at - report.at % INTERVAL_MS).saturating_sub(HOUR_MS);
     let x = |at: WallMillis| (LEFT + at.saturating_sub(from) * BAR / INTERVAL_MS).min(RIGHT - 1);
     let y = |sessions: f64| (BASE - sessions / most * (BASE - TOP)).round();
@@ -86,7 +86,7 @@ fn chart(report: &DatabaseReport, name: NodeId, node: &NodeDatabase, most: f64) 
     } }
 }
 
-fn applications(report: &DatabaseReport) -> Markup {
+fn applications(report: &DatabaseReport) -> Html {
     let all =
         report.nodes.iter().flat_map(|(name, it)| it.applications.iter().map(move |it| (name, it)));
     let busiest = greatest(all, ROWS_MAX, |(_, it)| it.active_ms);

@@ -1,6 +1,6 @@
 //! The sections about open transactions and costly statements.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_api::queries::{Order, QueriesReport, STATEMENT_COLUMNS, TRANSACTION_COLUMNS};
 
 use super::{ROWS_MAX, listing};
@@ -9,7 +9,7 @@ use crate::markup::{Level, prose, tag};
 /// So many of [`STATEMENT_COLUMNS`] have figures.
 const FIGURES: usize = 9;
 
-pub(super) fn transactions(report: &QueriesReport, shows_text: bool) -> Markup {
+pub(super) fn transactions(report: &QueriesReport, shows_text: bool) -> Html {
     if report.transactions.is_empty() {
         return html! { p { "No node has reported a transaction that is older than two seconds." } };
     }
@@ -24,7 +24,7 @@ pub(super) fn transactions(report: &QueriesReport, shows_text: bool) -> Markup {
     }
 }
 
-pub(super) fn statements(report: &QueriesReport, shows_text: bool) -> Markup {
+pub(super) fn statements(report: &QueriesReport, shows_text: bool) -> Html {
     html! {
         @for remedy in report.remedies() { p { (tag(Level::Notice, "off")) " " (prose(&remedy)) "." } }
         @if !report.since.is_empty() {
@@ -44,7 +44,7 @@ pub(super) fn statements(report: &QueriesReport, shows_text: bool) -> Markup {
     }
 }
 
-fn costliest(report: &QueriesReport, by: Order, shows_text: bool) -> Markup {
+fn costliest(report: &QueriesReport, by: Order, shows_text: bool) -> Html {
     let top = report.top(by, ROWS_MAX);
     if top.is_empty() {
         return html! { p { "None." } };

@@ -1,13 +1,13 @@
 //! The section about the most scanned tables, those in need of vacuum, and the largest.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_api::database::{DatabaseReport, Table, TableOrder};
 use quorate_core::human_readable::bytes;
 
 use super::{ROWS_MAX, listing};
 use crate::markup::{Level, count, moment, ms, tag};
 
-pub(super) fn tables(report: &DatabaseReport) -> Markup {
+pub(super) fn tables(report: &DatabaseReport) -> Html {
     let oldest = report.nodes.values().flat_map(|it| &it.tables).map(|it| it.read_at).min();
     html! {
         @for (name, node) in report.nodes.iter().filter(|(_, it)| it.unread_databases > 0) {
@@ -26,7 +26,7 @@ pub(super) fn tables(report: &DatabaseReport) -> Markup {
     }
 }
 
-fn scanned(report: &DatabaseReport) -> Markup {
+fn scanned(report: &DatabaseReport) -> Html {
     let columns = ["Table", "Database", "Scanned rows", "Scans", "Rows per scan", "Index scans"];
     let cells = |it: Table| {
         let each = count(it.scanned_rows / it.scans.max(1));
@@ -43,7 +43,7 @@ fn scanned(report: &DatabaseReport) -> Markup {
     part(heading, columns, report.top(TableOrder::Scans, ROWS_MAX), cells)
 }
 
-fn unvacuumed(report: &DatabaseReport) -> Markup {
+fn unvacuumed(report: &DatabaseReport) -> Html {
     let columns = ["Table", "Database", "Dead rows", "Share", "Last vacuum", "Autovacuum"];
     let cells = |it: Table| {
         let share = 100.0 * it.dead_rows as f64 / (it.dead_rows + rows(&it)) as f64;
@@ -55,7 +55,7 @@ fn unvacuumed(report: &DatabaseReport) -> Markup {
     part("Most in need of vacuum", columns, report.top(TableOrder::DeadRows, ROWS_MAX), cells)
 }
 
-fn largest(report: &DatabaseReport) -> Markup {
+fn largest(report: &DatabaseReport) -> Html {
     let columns = ["Table", "Database", "Size", "Of that, indexes", "Estimated rows"];
     let cells = |it: Table| {
         let (size, rows) = (bytes(it.by(TableOrder::Size)), count(rows(&it)));
@@ -69,7 +69,7 @@ fn part<const N: usize>(
     columns: [&'static str; N],
     tables: Vec<Table>,
     cells: impl Fn(Table) -> [String; N],
-) -> Markup {
+) -> Html {
     html! {
         h3 { (heading) }
         @if tables.is_empty() { p { "None is known." } } @else {

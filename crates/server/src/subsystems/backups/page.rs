@@ -1,6 +1,6 @@
 //! The section about backups: how far back and how recently a restore is possible.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_api::status::ClusterStatus;
 use quorate_core::alert::Rule;
 use quorate_core::backup::{ArchiveId, Standing};
@@ -17,7 +17,7 @@ pub(crate) fn panel(status: &ClusterStatus) -> Panel {
     Panel { area: "backups", title: "Backups", line, details: backups(status) }
 }
 
-fn backups(status: &ClusterStatus) -> Markup {
+fn backups(status: &ClusterStatus) -> Html {
     let Some(standing) = &status.backups else {
         let text = "The cluster has no archive. Set `archive.to` to make restores possible.";
         return html! { p { (prose(text)) } };
@@ -39,7 +39,7 @@ fn backups(status: &ClusterStatus) -> Markup {
 }
 
 /// Shows the restorable moments, the newest backup, and the last restore drill.
-fn archive(id: ArchiveId, standing: &Standing, status: &ClusterStatus) -> Markup {
+fn archive(id: ArchiveId, standing: &Standing, status: &ClusterStatus) -> Html {
     let no_drill =
         format!("No restore drill has run yet: `quorate drill {}`.", Drill::restoring(id));
     html! {
@@ -61,7 +61,7 @@ fn archive(id: ArchiveId, standing: &Standing, status: &ClusterStatus) -> Markup
     }
 }
 
-fn label(id: ArchiveId, standing: &Standing, status: &ClusterStatus) -> Markup {
+fn label(id: ArchiveId, standing: &Standing, status: &ClusterStatus) -> Html {
     let mut missing = status.findings.iter().filter(|it| it.id == Rule::BackupMissing.as_str());
     match (standing.coverage, missing.find(|it| ArchiveId::of_subject(&it.subject) == id)) {
         (None, _) => plain("unknown"),

@@ -1,6 +1,6 @@
 //! The section about regions: the stream from each peer, and the conflicts.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_core::limits::{REGION_CLOCK_SKEW_MS, REGION_LAG_MS};
 use quorate_core::region::{PeerReport, RegionStage, RegionSummary};
 
@@ -14,7 +14,7 @@ pub(crate) fn panel(summary: &RegionSummary) -> Panel {
 }
 
 /// Shows the region's stage, its streams and its counts. The top of the page shows its problems.
-fn region(region: &RegionSummary) -> Markup {
+fn region(region: &RegionSummary) -> Html {
     let table = html! { table {
         (head(&[
             Text("From"), Text("Stream"),
@@ -35,7 +35,7 @@ fn region(region: &RegionSummary) -> Markup {
     }
 }
 
-fn row(name: &str, peer: &PeerReport) -> Markup {
+fn row(name: &str, peer: &PeerReport) -> Html {
     let clock = peer.clock_ahead_ms.map(|ahead| match ahead.unsigned_abs() {
         0..=REGION_CLOCK_SKEW_MS => "agrees".to_owned(),
         offset => format!("{} {}", ms(offset), if ahead > 0 { "ahead" } else { "behind" }),

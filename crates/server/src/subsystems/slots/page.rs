@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_api::slots::SlotsReport;
 use quorate_api::status::ClusterStatus;
 use quorate_core::human_readable::bytes;
@@ -42,7 +42,7 @@ pub(crate) fn panel(status: &ClusterStatus, report: Option<&SlotsReport>) -> Pan
 }
 
 /// Slots that need action first, then as many others as there is room for.
-fn slots(status: &ClusterStatus, report: Option<&SlotsReport>) -> Markup {
+fn slots(status: &ClusterStatus, report: Option<&SlotsReport>) -> Html {
     let Some(report) = report else { return by_heartbeat(status) };
     let mut all: Vec<&SlotStanding> = report.slots.iter().collect();
     all.sort_by_key(|s| std::cmp::Reverse((s.next, s.level, s.retained)));
@@ -78,7 +78,7 @@ fn slots(status: &ClusterStatus, report: Option<&SlotsReport>) -> Markup {
 }
 
 /// The summary in the writer's last heartbeat, for when its node does not answer.
-fn by_heartbeat(status: &ClusterStatus) -> Markup {
+fn by_heartbeat(status: &ClusterStatus) -> Html {
     let report = status.writer.and_then(|w| status.nodes.get(&w)?.status.as_ref()?.writer.as_ref());
     html! { @match report {
         None => p { "This node cannot list slots without a writer." },
@@ -91,7 +91,7 @@ fn by_heartbeat(status: &ClusterStatus) -> Markup {
     } }
 }
 
-fn disk(standing: Option<&DiskStanding>) -> Markup {
+fn disk(standing: Option<&DiskStanding>) -> Html {
     let Some(standing) = standing else {
         return html! { "The free space on the WAL disk is unknown." };
     };
@@ -103,7 +103,7 @@ fn disk(standing: Option<&DiskStanding>) -> Markup {
     html! { (tag(level, word)) " WAL disk: " (standing.because.sentence) }
 }
 
-fn table(slots: &[&SlotStanding], lately: &BTreeMap<String, Percentiles>) -> Markup {
+fn table(slots: &[&SlotStanding], lately: &BTreeMap<String, Percentiles>) -> Html {
     html! { table {
         (head(&[
             Text("Slot"), Text("Owner, consumer"), Text("Connected"), Figure("Keeps"),
@@ -117,7 +117,7 @@ fn table(slots: &[&SlotStanding], lately: &BTreeMap<String, Percentiles>) -> Mar
 }
 
 /// One line for each slot without problems.
-fn lines(slots: &[&SlotStanding]) -> Markup {
+fn lines(slots: &[&SlotStanding]) -> Html {
     html! { ul { @for standing in slots {
         @let (slot, keeps) = (&standing.slot, bytes(standing.retained));
         li { b { (slot.name) } @match &standing.spec {
@@ -130,7 +130,7 @@ fn lines(slots: &[&SlotStanding]) -> Markup {
     } } }
 }
 
-fn row(standing: &SlotStanding, lately: Option<&Percentiles>) -> Markup {
+fn row(standing: &SlotStanding, lately: Option<&Percentiles>) -> Html {
     let (slot, spec) = (&standing.slot, standing.spec.as_ref());
     let level = level(standing.level);
     html! { tr {
@@ -169,7 +169,7 @@ fn level(standing: Standing) -> Level {
     }
 }
 
-fn absent(absent: &BTreeMap<String, SlotSpec>) -> Markup {
+fn absent(absent: &BTreeMap<String, SlotSpec>) -> Html {
     html! { @for (name, spec) in absent {
         p {
             (plain("not there")) " The writer has no slot " b { (name) } ". Owner: " (spec.owner)

@@ -1,6 +1,5 @@
 //! The routes of consumers. On a web port, each needs its stream's access token, and nothing else.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::Router;
@@ -107,7 +106,7 @@ fn answer(reading: Reading, wants_events: bool) -> Response {
             Ok(next) => next?.unwrap_or_else(|error| error.line().into()),
             Err(_) => PING.into(),
         };
-        Some((Ok::<_, Infallible>(if wants_events { server_sent(&lines) } else { lines }), reading))
+        Some((Ok::<_, !>(if wants_events { server_sent(&lines) } else { lines }), reading))
     });
     let headers = [
         (CONTENT_TYPE, if wants_events { EVENT_STREAM } else { "application/x-ndjson" }),

@@ -1,6 +1,6 @@
 //! The section about quorum tables: each table's copies, and each node's activity.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use quorate_api::tables::{AREA, Status};
 use quorate_core::because::list;
 use quorate_core::human_readable::bytes;
@@ -25,7 +25,7 @@ pub(crate) fn panel(status: &Status) -> Panel {
 }
 
 /// Shows the tables, the nodes and the problems.
-fn tables(status: &Status) -> Markup {
+fn tables(status: &Status) -> Html {
     let tables = html! { table {
         (head(&[
             Text("Table"), Text("Kind"),
@@ -81,7 +81,7 @@ fn tables(status: &Status) -> Markup {
     }
 }
 
-fn indexes(status: &Status) -> Markup {
+fn indexes(status: &Status) -> Html {
     html! { table {
         (head(&[Text("Index"), Text("Table"), Text("Kind"), Text("Keys"), Text("State")]))
         tbody { @for (of, table) in &status.tables { @for (name, index) in &table.indexes { tr {

@@ -55,9 +55,15 @@ pub fn is_taken(dir: &Path) -> bool {
     File::open(dir.join(FILE)).is_ok_and(is_locked)
 }
 
-/// Whether another process has locked this file. Releases of format 1 lock only the consensus
-/// store.
-pub fn is_held(path: &Path) -> bool {
+/// Whether a process of any release has a node's directory, which has this consensus store. Waits
+/// for the lock of a killed process.
+pub fn is_in_use(dir: &Path, store: &Path) -> bool {
+    is_held(&dir.join(FILE)) || is_held(store)
+}
+
+/// Whether another process has locked this file with `flock`. Releases of format 1 lock only the
+/// consensus store. Our own lock of the store is of another kind, which this does not see.
+pub(crate) fn is_held(path: &Path) -> bool {
     File::open(path).is_ok_and(|file| !locked(&file))
 }
 
@@ -89,14 +95,17 @@ mod tests {
         let first = take(&dir).unwrap();
         let refused = take(&dir).unwrap_err().to_string();
         assert!(refused.contains(&format!("process {}", std::process::id())), "{refused}");
-        assert!(is_held(&dir.join(FILE)));
+        assert!(is_in_use(&dir, &dir.join("no such file")));
         let link = dir.join("node");
         std::fs::create_dir(&link).unwrap();
         std::os::unix::fs::symlink(dir.join(FILE), link.join(FILE)).unwrap();
         assert!(take(&link).is_err(), "no link is followed");
         drop(first);
         drop(take(&dir).unwrap());
-        assert!(!is_held(&dir.join(FILE)) && !is_held(&dir.join("no such file")));
+        assert!(!is_in_use(&dir, &dir.join("no such file")));
+        let store = File::create(dir.join("store")).unwrap();
+        store.lock().unwrap();
+        assert!(is_in_use(&dir, &dir.join("store")), "a release of format 1 runs");
         std::fs::remove_dir_all(dir).unwrap();
     }
 }

@@ -376,7 +376,7 @@ pub(crate) async fn remove(
 /// `quorate standalone`.
 pub(crate) async fn standalone(global: &Global, yes: bool) -> Result<()> {
     let local = global.url.is_none().then(|| Config::load(global.dir())).transpose()?;
-    if let Some(config) = local.as_ref().filter(|config| !lock::is_held(&config.store())) {
+    if let Some(config) = local.as_ref().filter(|it| !lock::is_in_use(&it.dir, &it.store())) {
         confirm(&format!("Quorate will no longer manage {}.", config.data_dir().display()), yes)?;
         let released = Box::pin(hand_back::of_stopped(config)).await?;
         print_result(global, &released.text, json!(released));

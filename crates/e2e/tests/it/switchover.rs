@@ -25,7 +25,8 @@ fn leaves_nothing_to_undo(cluster: &Cluster, document: &str) -> Result<()> {
             std::thread::spawn(move || local::query_within(&socket, BACKGROUND, limits::REJOIN));
         std::thread::sleep(Duration::from_millis(500));
         ensure!(!work.is_finished(), "the background work has ended: {:?}", work.join());
-        cluster.command(old, &["switchover", "--to", new])?;
+        // The coordinator moves away from each new writer, and can lose a request meanwhile.
+        cluster.command_until_done(old, &["switchover", "--to", new])?;
         cluster.wait_healthy()?;
         ensure!(!cluster.node(old)?.log().contains("diverged"), "{old} had WAL that {new} lacked");
     }

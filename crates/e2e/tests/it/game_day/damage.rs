@@ -64,6 +64,9 @@ fn a_client_meets_a_damaged_page_on_the_writer() -> Result<()> {
     let finding = day.sees(&[&named])?;
     shows(&day.cluster, "n1", &["pg_stat_database_checksum_failures", "\"postgres\""], "1")?;
     let runbook = day.runbook_of(&finding, "page-damaged")?;
+    // n2 decides about its rebuild, and learns of the damage only from the writer's next heartbeat.
+    let has_heard = || day.cluster.output("n2", &["status"]).ok()?.1.contains(&named).then_some(());
+    day.cluster.wait_until(limits::RECOVER, "n2 has heard of the damage", has_heard)?;
     day.cluster.refuses("n1", &["rebuild", "n2", "--yes"], &["the writer has damage"])?;
     day.run(&runbook, "quorate switchover", &[])?;
     day.types("systemctl restart quorate")?;

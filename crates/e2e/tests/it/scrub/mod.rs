@@ -78,8 +78,12 @@ fn scrub(cluster: &Cluster) -> Result<(i32, Value)> {
 }
 
 fn shows(cluster: &Cluster, text: &str) -> Result<()> {
-    cluster.wait_until(limits::REJOIN, &format!("the status has: {text}"), || {
-        cluster.output("n1", &["status"]).ok()?.1.contains(text).then_some(())
+    shows_on(cluster, "n1", text)
+}
+
+fn shows_on(cluster: &Cluster, node: &str, text: &str) -> Result<()> {
+    cluster.wait_until(limits::REJOIN, &format!("the status of {node} has: {text}"), || {
+        cluster.output(node, &["status"]).ok()?.1.contains(text).then_some(())
     })
 }
 
@@ -233,7 +237,7 @@ fn a_write_on_top_of_the_writers_outdated_page_is_reported() -> Result<()> {
     let cold = Cold::create(&cluster)?;
     cold.lose_write(&cluster, "n1", 1)?;
     cluster.refuses("n1", &FAST, &["1 page on n1"])?;
-    shows(&cluster, "outdated content on n1")?;
+    shows_on(&cluster, "n2", "outdated content on n1")?;
     cluster.refuses("n1", &["rebuild", "n2", "--yes"], &["the writer has damage in block 1"])?;
     sql(&cluster, "UPDATE cold SET v = v + 1")?;
     cluster.command("n1", &["repair", "--yes"])?;

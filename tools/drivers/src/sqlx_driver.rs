@@ -133,7 +133,8 @@ async fn prepared() -> Result<()> {
             let mut transaction = other.begin().await?;
             sqlx::query("LOCK sqlx_rows").execute(&mut *transaction).await?;
             let sql = format!("SELECT $1::int + {}", i % 5);
-            let n: i32 = sqlx::query_scalar(&sql).bind(i).fetch_one(&mut session).await?;
+            let query = sqlx::query_scalar(sqlx::AssertSqlSafe(sql)).bind(i);
+            let n: i32 = query.fetch_one(&mut session).await?;
             ensure!(n == i + i % 5, "{n} for {i}");
             transaction.commit().await?;
         }

@@ -9,6 +9,7 @@ use quorate_e2e::{Cluster, limits, local};
 use super::Day;
 use crate::backups::archive;
 use crate::common::ask;
+use crate::scrub::shows_on;
 use crate::watching::shows;
 
 const ROT: &[u8] = b"rotten";
@@ -65,8 +66,7 @@ fn a_client_meets_a_damaged_page_on_the_writer() -> Result<()> {
     shows(&day.cluster, "n1", &["pg_stat_database_checksum_failures", "\"postgres\""], "1")?;
     let runbook = day.runbook_of(&finding, "page-damaged")?;
     // n2 decides about its rebuild, and learns of the damage only from the writer's next heartbeat.
-    let has_heard = || day.cluster.output("n2", &["status"]).ok()?.1.contains(&named).then_some(());
-    day.cluster.wait_until(limits::RECOVER, "n2 has heard of the damage", has_heard)?;
+    shows_on(&day.cluster, "n2", &named)?;
     day.cluster.refuses("n1", &["rebuild", "n2", "--yes"], &["the writer has damage"])?;
     day.run(&runbook, "quorate switchover", &[])?;
     day.types("systemctl restart quorate")?;

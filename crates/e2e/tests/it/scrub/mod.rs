@@ -81,7 +81,7 @@ fn shows(cluster: &Cluster, text: &str) -> Result<()> {
     shows_on(cluster, "n1", text)
 }
 
-fn shows_on(cluster: &Cluster, node: &str, text: &str) -> Result<()> {
+pub(crate) fn shows_on(cluster: &Cluster, node: &str, text: &str) -> Result<()> {
     cluster.wait_until(limits::REJOIN, &format!("the status of {node} has: {text}"), || {
         cluster.output(node, &["status"]).ok()?.1.contains(text).then_some(())
     })

@@ -23,6 +23,16 @@ const OTHER_VERSION: &str = "cannot read the response: the node runs another ver
 /// versions in several parts.
 const ANSWER_MAX: usize = 16 * 1024 * 1024;
 
+/// The connection broke before the answer began, as it does when the node crashes.
+#[derive(Debug, thiserror::Error)]
+enum Unanswered {
+    #[error("the connection broke before the node answered")]
+    Query(#[source] hyper::Error),
+    /// The node may have made the change, so this must not read like a failure.
+    #[error("outcome unknown: the connection broke before the node answered")]
+    Change(#[source] hyper::Error),
+}
+
 /// A request.
 #[derive(Debug, Clone)]
 pub struct Ask {
@@ -91,6 +101,7 @@ where
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     tokio::spawn(connection);
+    let unanswered = if ask.method == Method::GET { Unanswered::Query } else { Unanswered::Change };
     let mut request = Request::builder()
         .method(ask.method)
         .uri(ask.path)
@@ -100,7 +111,8 @@ where
         request = request.header("authorization", format!("Bearer {token}"));
     }
     let body = ask.body.map(|b| b.to_string()).unwrap_or_default();
-    let response = sender.send_request(request.body(Full::new(Bytes::from(body)))?).await?;
+    let request = request.body(Full::new(Bytes::from(body)))?;
+    let response = sender.send_request(request).await.map_err(unanswered)?;
     let status = response.status();
     if status.is_success() {
         return Ok(Ok(response.into_body()));
@@ -118,4 +130,30 @@ async fn json_of(body: Incoming) -> Result<Value> {
         return Ok(Value::Null);
     }
     serde_json::from_slice(&bytes).context("the response is not JSON: is this a Quorate port?")
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+
+    /// The error of a request whose node reads it, and then ends.
+    async fn error_of(method: Method) -> String {
+        let (client, mut node) = tokio::io::duplex(4096);
+        let request = Ask { method, path: "/api/pause".to_owned(), body: None, token: None };
+        let crash = async move { node.read_u8().await.unwrap() };
+        let (answer, _) = tokio::join!(ask(client, request), crash);
+        format!("{:#}", answer.err().unwrap())
+    }
+
+    #[tokio::test]
+    async fn a_change_without_an_answer_has_an_unknown_outcome() {
+        expect![[r#"
+            outcome unknown: the connection broke before the node answered: connection closed before message completed
+            the connection broke before the node answered: connection closed before message completed
+        "#]]
+        .assert_eq(&format!("{}\n{}\n", error_of(Method::POST).await, error_of(Method::GET).await));
+    }
 }

@@ -21,9 +21,9 @@ use crate::{Cluster, postgres};
 /// The name that some tests expect of their database.
 pub const DATABASE: &str = "regression";
 
-/// A test that forges composite values, by a C function and by writes to a catalog. PostgreSQL itself
-/// cannot read or decode those rows, so no feature can carry them. No other test needs its objects.
-const FORGES_ROWS: &str = "attribute_version";
+/// The tests that store composite values with an outdated version of their type. PostgreSQL itself
+/// cannot read or decode those rows, so no feature can carry them. They leave no objects behind.
+const WITH_UNREADABLE_ROWS: [&str; 2] = ["attribute_version", "rowtypes_alter"];
 
 /// The `statement_timeout` of the tests' sessions.
 const STATEMENT_MAX: Duration = Duration::from_secs(120);
@@ -129,8 +129,8 @@ impl Suite {
     pub fn files(&self) -> Result<Vec<String>> {
         let schedule = fs::read_to_string(self.tests.join("parallel_schedule"))?;
         let groups = schedule.lines().filter_map(|line| line.strip_prefix("test:"));
-        let files = groups.flat_map(str::split_whitespace).filter(|file| *file != FORGES_ROWS);
-        Ok(files.map(str::to_owned).collect())
+        let files = groups.flat_map(str::split_whitespace);
+        Ok(files.filter(|file| !WITH_UNREADABLE_ROWS.contains(file)).map(str::to_owned).collect())
     }
 
     /// Runs all statements of a file.

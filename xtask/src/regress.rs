@@ -10,15 +10,16 @@ use clap::Args;
 
 use crate::demo::Demo;
 use crate::setup::{
-    NEWER, build, command, install, install_missing, newest_debian_major, older_version, on_path,
-    other_version, postgresql, printed, require, root, run, target,
+    NEWER, Unavailable, build, command, install, install_missing, newest_debian_major,
+    older_version, on_path, other_version, postgresql, printed, require, root, run, target,
 };
 
 /// Options of `cargo xtask regress`.
 #[derive(Debug, Args)]
 pub struct Regress {
     /// Directory with PostgreSQL's source, of the installed minor version: a newer one's tests can
-    /// crash the server. The tests are built there.
+    /// crash the server. `--under upgrade` needs that of the version from which it upgrades, which
+    /// may be conda-forge's. The tests are built there.
     #[arg(value_name = "DIR")]
     source: PathBuf,
     /// Test this program instead of building one.
@@ -155,11 +156,35 @@ fn under(feature: &str, source: &Path, program: &Path) -> Result<()> {
 
 /// Downloads the source of the installed PostgreSQL, and builds its tests.
 pub fn installed_source() -> Result<PathBuf> {
+    let package = debian_package()?;
+    let query = ["dpkg-query", "--show", "--showformat=${source:Version}", &package];
+    built_source(&package, &printed(&query)?)
+}
+
+/// The same for the PostgreSQL from which tests upgrade. It may be an older minor version than the
+/// installed one, whose tests would crash it.
+pub fn older_source() -> Result<PathBuf> {
+    let package = debian_package()?;
+    let server = printed(&[&format!("{}/postgres", older_version(None)?), "--version"])?;
+    let minor = server.split_whitespace().nth(2).unwrap_or_default();
+    let offers = printed(&["apt-cache", "madison", &package])?;
+    let missing = || Unavailable(format!("apt lacks the source of PostgreSQL {minor}"));
+    built_source(&package, offered(&offers, minor).ok_or_else(missing)?)
+}
+
+fn debian_package() -> Result<String> {
     let remedy = format!("use a host whose newest PostgreSQL is Debian's {MAJOR}");
     require(newest_debian_major() == Some(MAJOR) && on_path("apt-get"), &remedy)?;
-    let package = format!("postgresql-{MAJOR}");
-    let query = ["dpkg-query", "--show", "--showformat=${source:Version}", &package];
-    let version = printed(&query)?;
+    Ok(format!("postgresql-{MAJOR}"))
+}
+
+/// The package's version for a minor version of PostgreSQL, in the output of `apt-cache madison`.
+fn offered<'a>(offers: &'a str, minor: &str) -> Option<&'a str> {
+    let mut versions = offers.lines().filter_map(|line| Some(line.split('|').nth(1)?.trim()));
+    versions.find(|version| version.split('-').next() == Some(minor))
+}
+
+fn built_source(package: &str, version: &str) -> Result<PathBuf> {
     // Not in `target`, which PostgreSQL's user may not be able to read.
     let minor = version.split('-').next().unwrap_or_default();
     let source = std::env::temp_dir().join(format!("quorate-source{minor}"));
@@ -213,6 +238,14 @@ fn judge(summary: &str, diffs: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_source_has_the_servers_minor_version() {
+        let offers = "postgresql-15 | 15.20-0+deb12u1 | bookworm-security/main amd64 Packages\n\
+                      postgresql-15 | 15.18-0+deb12u1 | bookworm/main amd64 Packages\n";
+        assert_eq!(offered(offers, "15.18"), Some("15.18-0+deb12u1"));
+        assert_eq!(offered(offers, "15.2"), None);
+    }
 
     #[test]
     fn a_difference_is_a_defect_unless_it_is_by_design() {

@@ -37,7 +37,8 @@ const WORDS: &[(&str, u32, Supplier)] = &[
     ("pgvector", 1, |_| named("QUORATE_E2E_PGVECTOR_BIN", setup::with_pgvector()?)),
     ("promtool", 0, promtool),
     ("psycopg", 0, psycopg),
-    ("regress", 0, regress),
+    ("regress", 0, |run| regress(run, crate::regress::installed_source)),
+    ("regress-old", 0, |run| regress(run, crate::regress::older_source)),
     ("repack", 0, |run| extension(run, "repack")),
     ("root", 0, |_| root()),
     // A release has no removable safety mechanisms, so these tests use the debug build.
@@ -224,10 +225,10 @@ fn with_extension(run: &Run, extension: &str) -> Result<PathBuf> {
     bin.ok_or_else(|| Unavailable(format!("install the extension {extension}")).into())
 }
 
-fn regress(run: &Run) -> Result<Variables> {
+fn regress(run: &Run, source: fn() -> Result<PathBuf>) -> Result<Variables> {
     const VARIABLE: &str = "QUORATE_E2E_REGRESS";
     if run.installs_all && std::env::var_os(VARIABLE).is_none() {
-        return named(VARIABLE, crate::regress::installed_source()?);
+        return named(VARIABLE, source()?);
     }
     given(VARIABLE, "the source that `cargo xtask regress` built")
 }

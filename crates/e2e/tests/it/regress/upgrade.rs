@@ -13,7 +13,7 @@ const EMPTY_UNLOGGED: &str = "
     SELECT format('TRUNCATE %s RESTART IDENTITY', oid::regclass) FROM pg_class WHERE (relkind, relpersistence) = ('r', 'u') \\gexec";
 
 #[test]
-#[ignore = "long, pg18, pg-old, regress"]
+#[ignore = "long, pg18, pg-old, regress-old, 5 min"]
 fn each_object_is_upgraded_or_refused() -> Result<()> {
     let suite = Suite::find()?;
     let (cluster, _) = upgradable(1)?;

@@ -34,16 +34,14 @@ HARMLESS = {
         "/api/upgrade/hosts",
         "/api/tables/default", "/api/ca/rotate",
         "/api/clients/terminate", "/api/clients/local/terminate",
-        "/api/scrub", "/api/scrub/cancel", "/api/scrub/files", "/api/scrub/ranges",
-        "/api/scrub/settle", "/api/scrub/pages", "/api/scrub/damage", "/api/repair",
-        "/api/repair/plan", "/api/repair/pages",
+        "/api/scrub", "/api/scrub/cancel", "/api/repair", "/api/repair/plan",
         "/api/config/applied", "/api/config/files", "/api/config/reapply",
         "/api/maintenance/resume",
     ],
     "do nothing without an archive": [
         "/api/backups", "/api/backups/flush", "/api/backups/point", "/api/backups/expire",
         "/api/backups/replace", "/api/backups/keep", "/api/backups/new-folder",
-        "/api/backups/progress",
+        "/api/backups/progress", "/api/backups/second",
     ],
     "do nothing unless the cluster is a region": [
         "/api/region", "/api/region/token", "/api/region/check", "/api/region/conflicts",
@@ -85,6 +83,13 @@ SETTINGS = ["/api/config"]
 DISTURBING = [
     "/api/switchover", "/api/failover", "/api/pause", "/api/resume", "/api/restart", "/api/rebuild",
 ]
+# The writer sends these to a standby, which answers 503 unless the request has the present term.
+SCRUBBING = [
+    "/api/scrub/files", "/api/scrub/ranges", "/api/scrub/settle", "/api/scrub/pages",
+    "/api/scrub/damage",
+]
+# The same, but it restarts the standby's PostgreSQL.
+REPAIRING = ["/api/repair/pages"]
 # Not tested: the cluster would connect to random hosts, become a region, or change its version.
 SKIPPED = [
     "/api/address", "/api/backups/probe", "/api/region/create", "/api/region/join",
@@ -108,13 +113,13 @@ WRONG_TOKENS = 10
 EQUIPPED = [
     "/api/backups", "/api/backups/flush", "/api/backups/point", "/api/backups/expire",
     "/api/backups/keep", "/api/backups/progress", "/api/streams", "/api/streams/rotate",
-    "/api/streams/add", "/api/streams/parked", "/api/slots/lag",
+    "/api/streams/add", "/api/streams/parked", "/api/slots/lag", "/api/backups/second",
 ]
 # After those, one at a time, because each ends something that the others need.
 UNEQUIPPING = ["/api/streams/reset", "/api/streams/drop", "/api/backups/new-folder"]
 
-# These cannot succeed: the demo has no slots of consumers and no shards, it is no region, and no
-# drill is running then.
+# These cannot succeed: the demo has no slots of consumers and no shards, it is no region, no
+# drill is running then, and no maintenance window has failed.
 NEVER_SUCCEED = [
     *SKIPPED,
     "/api/backups/replace", "/api/streams/webhook",
@@ -124,7 +129,7 @@ NEVER_SUCCEED = [
     "/api/lead/return", "/api/follow", "/api/follow/forget", "/api/follow/copy",
     "/api/follow/remove",
     "/api/slots/drop", "/api/slots/ack", "/api/drill/abort", "/api/drill/fault",
-    "/api/drill/stage",
+    "/api/drill/stage", "/api/drill/scrub", "/api/drill/repair", "/api/maintenance/resume",
 ]
 
 # How long the cluster may take to recover.
@@ -172,7 +177,7 @@ def operations(description):
 
 def check_groups(description):
     """Checks that each described route is in exactly one group."""
-    groups = [*HARMLESS.values(), DRILL, SETTINGS, DISTURBING, SKIPPED, LAST]
+    groups = [*HARMLESS.values(), DRILL, SETTINGS, DISTURBING, SCRUBBING, REPAIRING, SKIPPED, LAST]
     known = Counter(path for group in groups for path in group)
     for path in set(description["paths"]) | set(known):
         if known[path] != 1 or path not in description["paths"]:
@@ -332,14 +337,17 @@ def set_example(args: argparse.Namespace, path: str, **fields: object) -> None:
 
 
 def equip(args: argparse.Namespace, writer: Node) -> None:
-    """Gives the cluster an archive with a backup, and the stream that the examples name."""
+    """Gives the cluster two archives with a backup, and the stream that the examples name."""
     password = (args.dir / "n1/superuser.password").read_text().strip()
     tables = "CREATE TABLE orders (id int PRIMARY KEY); CREATE TABLE items (id int PRIMARY KEY)"
     psql = ["psql", "-Xq", "-h", "127.0.0.1", "-p", str(args.port), "-U", "postgres", "-c", tables]
     subprocess.run(psql, env={**os.environ, "PGPASSWORD": password}, check=True)
-    (args.dir / "archive").mkdir()
+    first, second = args.dir / "archive", args.dir / "second-archive"
+    first.mkdir()
+    second.mkdir()
     version = writer.get("/api/config")[-1]
-    document = {**version["document"], "archive": {"to": str(args.dir / "archive")}}
+    archive = {"to": str(first), "second": {"to": str(second)}}
+    document = {**version["document"], "archive": archive}
     stream = {"name": "search", "database": "postgres", "tables": [{"name": "orders"}],
               "owner": "tests", "max_bytes": 10**9}
     for path, body in [
@@ -383,7 +391,7 @@ def main():
     check_groups(description)
     harmless = [path for group in HARMLESS.values() for path in group]
     few = max(1, args.examples // 5)
-    # Only requests that disturb the cluster may get 503 or 504.
+    # Only requests that disturb the cluster, or name another term, may get 503 or 504.
     counted = fuzz(args, "drills", n1, DRILL, few, ("503",))
     drilled(n1)
     recover(nodes, document)
@@ -397,6 +405,11 @@ def main():
     recover(nodes, document)
     counted += fuzz(args, "disturbing routes", n2, DISTURBING, few, ("503", "504"))
     recover(nodes, document)
+    for paths in (SCRUBBING, REPAIRING):
+        for path in paths:
+            set_example(args, path, term=n1.get("/api/status")["term"])
+        counted += fuzz(args, "a standby's pages", writer_first(nodes)[1], paths, few, ("503",))
+        recover(nodes, document)
     counted += fuzz(args, "harmless routes", writer_first(nodes)[0], harmless, args.examples)
     counted += fuzz(args, "forwarded routes", writer_first(nodes)[1], FORWARDED, args.examples)
     equip(args, writer_first(nodes)[0])

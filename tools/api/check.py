@@ -88,7 +88,7 @@ SCRUBBING = [
     "/api/scrub/files", "/api/scrub/ranges", "/api/scrub/settle", "/api/scrub/pages",
     "/api/scrub/damage",
 ]
-# The same, but it restarts the standby's PostgreSQL.
+# The same, but it may restart the standby's PostgreSQL.
 REPAIRING = ["/api/repair/pages"]
 # Not tested: the cluster would connect to random hosts, become a region, or change its version.
 SKIPPED = [
@@ -131,6 +131,9 @@ NEVER_SUCCEED = [
     "/api/slots/drop", "/api/slots/ack", "/api/drill/abort", "/api/drill/fault",
     "/api/drill/stage", "/api/drill/scrub", "/api/drill/repair", "/api/maintenance/resume",
 ]
+
+# Requests share these types with the nodes' reports, to which a newer release may add fields.
+EXTENSIBLE = ["BadPage", "DamagedPage"]
 
 # How long the cluster may take to recover.
 RECOVERY_SECONDS = 180
@@ -187,6 +190,8 @@ def check_groups(description):
 def strict(description):
     """Returns a copy of the description that forbids fields which it does not describe."""
     description = copy.deepcopy(description)
+    for name in EXTENSIBLE:
+        description["components"]["schemas"][name]["additionalProperties"] = True
 
     def close(value):
         if isinstance(value, dict):

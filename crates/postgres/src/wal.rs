@@ -2,6 +2,7 @@
 
 pub(crate) mod controldata;
 pub(crate) mod prepared_files;
+pub(crate) mod promotion_point;
 pub(crate) mod redo;
 pub(crate) mod segment_beginning;
 pub(crate) mod sent_wal;

@@ -234,6 +234,23 @@ impl ControlFile {
         new
     }
 
+    /// The file of a crashed primary that has not finished a checkpoint since its promotion, without
+    /// that promotion's minimum recovery point. `None` for any other server.
+    ///
+    /// The timeline stays, because replay needs it to find the WAL after the promotion. The state
+    /// keeps [`Self::is_own_checkpoint`] false.
+    #[must_use]
+    pub fn without_promotion_point(&self) -> Option<Self> {
+        use ServerState::{InCrashRecovery, InProduction, ShuttingDown};
+        let has_crashed = [InProduction, ShuttingDown, InCrashRecovery].contains(&self.state());
+        (has_crashed && self.min_recovery().1 != Lsn(0) && !self.is_in_backup()).then(|| {
+            let mut new = self.clone();
+            new.put(STATE, &(InCrashRecovery as u32).to_ne_bytes());
+            new.put(new.format.control.min_recovery, &0_u64.to_ne_bytes());
+            new
+        })
+    }
+
     /// A primary's file, for tests.
     #[cfg(test)]
     pub(crate) fn sample(checkpoint: Lsn) -> Self {
@@ -273,6 +290,19 @@ impl ControlFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_crashed_primary_loses_the_point_of_its_promotion() {
+        let primary = ControlFile::sample(Lsn(7));
+        let standby = primary.opening_at(TimelineId(3), Lsn(9));
+        assert_eq!(primary.without_promotion_point(), None);
+        assert_eq!(standby.without_promotion_point(), None);
+        let mut promoted = standby;
+        promoted.put(STATE, &(ServerState::InProduction as u32).to_ne_bytes());
+        let new = ControlFile::parse(promoted.without_promotion_point().unwrap().bytes()).unwrap();
+        assert_eq!(new.min_recovery(), (TimelineId(3), Lsn(0)));
+        assert!(!new.is_own_checkpoint());
+    }
 
     #[test]
     fn another_page_size_allows_no_patch_but_has_a_checkpoint() {

@@ -65,6 +65,54 @@ async fn a_writer_that_was_lost_soon_after_its_promotion_is_rewound() {
     }
 }
 
+/// Until that checkpoint ends, the control file calls the data consistent at the promotion. But the
+/// files already lack a table that the writer has dropped since then.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_writer_that_was_lost_soon_after_its_promotion_replays_all_its_wal_before_it_opens() {
+    let root = directory();
+    let a = node(root.path(), "a").await;
+    a.start().await;
+    a.promote(2).await;
+    a.sql("CREATE TABLE dropped AS SELECT 1 AS i").await;
+    let b = copy_of(&a, root.path(), "b").await;
+    a.sql("UPDATE dropped SET i = 2").await;
+    let c = copy_of(&a, root.path(), "c").await;
+    let all = a.admin.current_flush_lsn().await.unwrap();
+    for node in [&b, &c] {
+        wait_flushed(node, all).await;
+        freeze(node).await;
+    }
+    a.server.stop(Mode::Immediate).await;
+
+    // While a restartpoint keeps its checkpointer busy, a new writer logs no image of a page that has
+    // changed since that restartpoint. So c, which replays from a later one, needs the table's file.
+    let busy = b.sql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'").await;
+    let signal =
+        |name| assert!(Command::new("kill").args([name, &*busy]).status().unwrap().success());
+    signal("-STOP");
+    b.promote(3).await;
+    b.sql("UPDATE dropped SET i = 3").await;
+    signal("-CONT");
+    // This gives the next writer's first checkpoint something to write.
+    b.sql("CREATE TABLE t AS SELECT generate_series(1, 200000) AS i").await;
+    c.follow(&b);
+    wait_flushed(&c, b.admin.current_flush_lsn().await.unwrap()).await;
+    freeze(&c).await;
+    b.server.stop(Mode::Immediate).await;
+
+    c.promote(4).await;
+    c.sql("DROP TABLE dropped").await;
+    c.sql("INSERT INTO t VALUES (-1)").await;
+    c.server.stop(Mode::Immediate).await;
+    let control = read_control_data(&c.options).await.unwrap();
+    assert_eq!(control.timeline, TimelineId(2), "the first checkpoint had ended already");
+    c.cut();
+    c.start().await;
+    assert_eq!(c.sql("SELECT count(*) FROM t WHERE i = -1").await, "1");
+    assert_eq!(c.position().await.tli, TimelineId(4));
+    c.stop().await;
+}
+
 /// The writer may be lost when a rewind is tried. The server here can be started all the same.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_starts_after_a_rewind_that_did_not_begin() {

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use quorate_core::TimelineId;
+use quorate_core::{Lsn, TimelineId};
 use quorate_postgres::{Error, Mode, Rewound, read_control_data, reserve, rewind_from, try_rewind};
 
 use crate::copies::{copy_of, pair, wait_flushed};
@@ -89,7 +89,8 @@ async fn a_writer_that_was_lost_soon_after_its_promotion_replays_all_its_wal_bef
     let busy = b.sql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'").await;
     let signal =
         |name| assert!(Command::new("kill").args([name, &*busy]).status().unwrap().success());
-    signal("-STOP");
+    // Since version 19, a promotion waits for each process.
+    signal(if b.options.install.major() < 19 { "-STOP" } else { "-CONT" });
     b.promote(3).await;
     b.sql("UPDATE dropped SET i = 3").await;
     signal("-CONT");
@@ -103,11 +104,16 @@ async fn a_writer_that_was_lost_soon_after_its_promotion_replays_all_its_wal_bef
     c.promote(4).await;
     c.sql("DROP TABLE dropped").await;
     c.sql("INSERT INTO t VALUES (-1)").await;
+    let committed = c.admin.current_flush_lsn().await.unwrap();
     c.server.stop(Mode::Immediate).await;
     let control = read_control_data(&c.options).await.unwrap();
     assert_eq!(control.timeline, TimelineId(2), "the first checkpoint had ended already");
     c.cut();
     c.start().await;
+    let log = c.log();
+    let (_, rest) = log.rsplit_once("consistent recovery state reached at ").unwrap();
+    let consistent: Lsn = rest.split_whitespace().next().unwrap().parse().unwrap();
+    assert!(consistent >= committed, "{log}");
     assert_eq!(c.sql("SELECT count(*) FROM t WHERE i = -1").await, "1");
     assert_eq!(c.position().await.tli, TimelineId(4));
     c.stop().await;
